@@ -19,6 +19,7 @@ mod life;
 mod observe;
 mod round;
 mod seat;
+mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +51,8 @@ pub struct Allocator {
     pub filters: Filters,
     /// Frameworks with schedulers of their own.
     pub externals: BTreeSet<Key>,
+    /// Those of them that share their offers.
+    sharers: BTreeSet<Key>,
     guests: Guests,
     /// Frameworks whose offers are refused by the server: not before this time.
     resting: BTreeMap<Key, u64>,

@@ -40,11 +40,13 @@ pub fn accept(
         .registry
         .by_plural(GROUP, "tasks")
         .ok_or_else(Failure::no_such_resource)?;
+    let taker = bind::taker(&offer, &acceptance);
     let launch = Launch {
         write,
         tasks: &tasks,
         offer: &offer,
-        framework: framework(world, write, &offer),
+        taker,
+        framework: framework(world, write, taker),
     };
     let mut found = Vec::with_capacity(acceptance.tasks.len());
     for (n, wanted) in acceptance.tasks.iter().enumerate() {
@@ -92,10 +94,9 @@ fn further(
     Ok(found)
 }
 
-/// The framework of an offer; null if there is none. It does not guard the write: what is read of it never
+/// The framework of this name; null if there is none. It does not guard the write: what is read of it never
 /// changes.
-fn framework(world: &World, write: &Write, offer: &Value) -> Value {
-    let name = offer["spec"]["framework"].as_str().unwrap_or_default();
+fn framework(world: &World, write: &Write, name: &str) -> Value {
     let key = keys::object(GROUP, "frameworks", write.namespace.as_deref(), name);
     let item = world.view().get(&key);
     item.map_or(Value::Null, |item| object::decode(&item))
@@ -130,7 +131,9 @@ struct Launch<'a> {
     write: &'a Write,
     tasks: &'a Arc<Descriptor>,
     offer: &'a Value,
-    /// Null if it does not exist.
+    /// Name of the framework that accepts.
+    taker: &'a str,
+    /// That framework; null if it does not exist.
     framework: Value,
 }
 
@@ -147,7 +150,7 @@ impl Launch<'_> {
         let runs = |name: &&str| {
             let key = keys::of(self.tasks, self.write.namespace.as_deref(), name);
             let item = world.view().get(&key);
-            item.is_some_and(|item| room::is_executor(&object::decode(&item), self.offer))
+            item.is_some_and(|item| room::is_executor(&object::decode(&item), self.offer, self.taker))
         };
         let named = tasks
             .iter()
@@ -214,7 +217,7 @@ impl Launch<'_> {
             return Err(Failure::invalid(GROUP, "Task", "", vec![cause]));
         }
         if spec["framework"].as_str().unwrap_or_default().is_empty() {
-            spec["framework"] = self.offer["spec"]["framework"].clone();
+            spec["framework"] = self.taker.into();
         }
         let mut metadata = serde_json::to_value(&wanted.metadata).map_err(failure)?;
         // Whoever deletes a Mesos framework deletes its tasks: nobody else knows of them.

@@ -61,6 +61,8 @@ pub struct Terms {
     pub total: Option<Resources>,
     /// Of agents with GPUs too.
     pub gpus: bool,
+    /// Shared with other frameworks that say so.
+    pub shared: bool,
     /// By pool, groups of constraints: an agent has to meet one group. Other pools want any agent.
     pub constraints: BTreeMap<Name, Vec<Vec<Constraint>>>,
 }
@@ -129,6 +131,8 @@ impl Appetite {
                 minimum: exact(&demand.minimum),
                 total: (!demand.total.is_empty()).then(|| exact(&demand.total)),
                 gpus: mesos.is_none_or(|info| is_capable(info, GPUS)),
+                // Mesos's API has no word for an offer that another framework may take.
+                shared: demand.shared && mesos.is_none(),
                 constraints: constraints.collect(),
             },
         }

@@ -271,6 +271,8 @@ impl Kept for Offer {
         Self {
             meta: meta(&kind.metadata),
             framework: key.sibling(&spec.framework),
+            shared_with: spec.shared_with.iter().map(|of| key.sibling(of)).collect(),
+            accepted_by: status.accepted_by.as_ref().map(|of| key.sibling(of)),
             pool: spec.pool.as_str().into(),
             agent: spec.agent.as_str().into(),
             resources: exact(resources),

@@ -270,6 +270,10 @@ pub struct Offer {
     pub meta: Meta,
     /// To whom.
     pub framework: Key,
+    /// Other frameworks that may accept it.
+    pub shared_with: Vec<Key>,
+    /// The one of those that did.
+    pub accepted_by: Option<Key>,
     /// Who is charged.
     pub pool: Name,
     /// Whose resources.

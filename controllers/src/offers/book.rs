@@ -180,16 +180,15 @@ impl Book {
     /// A task is seen bound that no accepted offer is known to have launched: it is presumed to
     /// come from a standing offer of the same framework, pool, agent and source. Returns that offer.
     pub fn presume(&mut self, place: &Place, uid: &str, resources: &Resources) -> Option<Key> {
-        let mut standing = self
-            .places
-            .get(place)?
-            .iter()
-            .filter_map(|key| self.entries.get(key));
+        let own = self.places.get(place).into_iter().flatten();
+        let shared = self.on(&place.agent).filter(|entry| {
+            entry.shared_with.contains(&place.framework) && entry.place.source == place.source
+        });
+        let standing = own.filter_map(|key| self.entries.get(key)).chain(shared);
         let fits = |entry: &&Entry| {
             entry.ours && entry.may_be_accepted() && entry.charged.contains(resources)
         };
-        let offer = standing.find(fits)?;
-        let offer = offer.key.clone();
+        let offer = { standing }.find(fits)?.key.clone();
         self.early.insert(uid.to_owned(), offer.clone());
         if let Some(entry) = self.entries.get_mut(&offer) {
             entry.early.insert(uid.to_owned(), resources.clone());
@@ -217,7 +216,7 @@ impl Book {
     /// pool is its framework's first.
     fn beside(&self, place: &Place) -> BTreeSet<Key> {
         let same = |entry: &&Entry| {
-            entry.place.framework == place.framework && entry.place.source == place.source
+            entry.is_for(&place.framework) && entry.place.source == place.source
         };
         let beside = self.on(&place.agent).filter(same);
         beside.map(|entry| entry.key.clone()).collect()

@@ -1,6 +1,6 @@
 //! Offers as they are put together in a round, and the writes that publish them.
 
-use manifests::kinds::API_VERSION;
+use manifests::kinds::{API_VERSION, Maintenance};
 use manifests::resources::Resources;
 use serde_json::json;
 
@@ -53,10 +53,13 @@ impl Allocator {
     }
 
     /// The write that makes an offer.
-    pub(super) fn publish(&self, world: &World, key: &Key) -> Option<Write> {
-        let entry = self.book.get(key)?;
+    pub(super) fn publish(&mut self, world: &World, key: &Key, now_ms: u64) -> Option<Write> {
+        let sharers = self.sharers_of(world, self.book.get(key)?, now_ms);
+        let entry = self.book.get_mut(key)?;
+        entry.shared_with = sharers;
         let place = &entry.place;
-        let attributes = world.agents.get(&place.agent).map(|a| a.attributes.clone());
+        let agent = world.agents.get(&place.agent);
+        let attributes = agent.map(|agent| agent.attributes.clone());
         let mut spec = json!({
             "framework": &*place.framework.name,
             "pool": &*entry.pool,
@@ -67,6 +70,12 @@ impl Allocator {
         });
         if let Some(reservation) = &place.source {
             spec["reservation"] = reservation.to_string().into();
+        }
+        if !entry.shared_with.is_empty() {
+            spec["sharedWith"] = entry.shared_with.iter().map(|of| &*of.name).collect();
+        }
+        if let Some(window) = agent.and_then(|of| Maintenance::next(&of.maintenance, now_ms)) {
+            spec["maintenance"] = json!(window);
         }
         let body = json!({
             "apiVersion": API_VERSION,

@@ -38,6 +38,10 @@ pub struct Entry {
     pub version: u64,
     /// To whom, of which agent, from which reservation.
     pub place: Place,
+    /// Other frameworks that may accept it.
+    pub shared_with: Vec<Key>,
+    /// The one of those that did.
+    pub accepted_by: Option<Key>,
     /// The pool that is charged.
     pub pool: Name,
     /// What.
@@ -75,6 +79,8 @@ impl Entry {
             uid: String::new(),
             version: 0,
             place,
+            shared_with: Vec::new(),
+            accepted_by: None,
             pool,
             resources: Resources::default(),
             phase: Phase::Proposed,
@@ -88,13 +94,17 @@ impl Entry {
         }
     }
 
-    /// To whom it was offered.
+    /// Whose answer counts: the framework that accepted it, or else the one that it was made for.
     #[must_use]
     pub fn addressee(&self) -> Addressee {
-        let Place {
-            framework, agent, ..
-        } = &self.place;
-        (framework.clone(), self.pool.clone(), agent.clone())
+        let framework = self.accepted_by.as_ref().unwrap_or(&self.place.framework);
+        (framework.clone(), self.pool.clone(), self.place.agent.clone())
+    }
+
+    /// True if the framework may accept it.
+    #[must_use]
+    pub fn is_for(&self, framework: &Key) -> bool {
+        self.place.framework == *framework || self.shared_with.contains(framework)
     }
 
     /// True while it might be accepted.

@@ -50,6 +50,7 @@ impl Allocator {
                 Some(whole) => self.merged(world, offer, whole),
                 None => {
                     entry.resources.clone_from(&offer.resources);
+                    entry.accepted_by.clone_from(&offer.accepted_by);
                     let (launched, version) = (&offer.launched, offer.meta.version);
                     self.accepted(
                         world,
@@ -86,6 +87,7 @@ impl Allocator {
         self.book.insert(Entry {
             uid: offer.meta.uid.clone(),
             version: offer.meta.version,
+            shared_with: offer.shared_with.clone(),
             resources: offer.resources.clone(),
             phase: Phase::Open,
             ours: false,
@@ -122,11 +124,11 @@ impl Allocator {
         if let Some(entry) = self.book.get(key) {
             let least_ms = if launched.is_empty() { UNUSED_MS } else { 0 };
             let until = now_ms.saturating_add(refuse_ms.max(least_ms));
+            let taker = entry.addressee();
             if !launched.is_empty() {
-                self.filters.accept(&entry.place.framework, &entry.pool);
+                self.filters.accept(&taker.0, &entry.pool);
             }
-            self.filters
-                .refuse(entry.addressee(), entry.remainder(world), until);
+            self.filters.refuse(taker, entry.remainder(world), until);
         }
         touched
             .iter()

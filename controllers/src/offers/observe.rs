@@ -94,10 +94,10 @@ impl Allocator {
             .as_ref()
             .map(|a| a.allocatable.clone())
             .unwrap_or_default();
-        // What stands was sized for more than there is now, or names attributes that are no more.
-        let attributes = delta.new.as_ref().map(|a| &a.attributes);
+        // What stands was sized for more than there is now, or tells of attributes or maintenance that have changed.
+        let told = delta.new.as_ref().map(|a| (&a.attributes, &a.maintenance));
         let outdated = delta.old.as_ref().is_some_and(|before| {
-            !total.contains(&before.allocatable) || attributes != Some(&before.attributes)
+            !total.contains(&before.allocatable) || told != Some((&before.attributes, &before.maintenance))
         });
         self.ledger.resize(&name, total);
         self.reserve(delta);
@@ -213,6 +213,11 @@ impl Allocator {
         } else {
             self.externals.remove(key);
         }
+        if self.externals.contains(key) && new.is_some_and(|new| new.appetite.terms.shared) {
+            self.sharers.insert(key.clone());
+        } else {
+            self.sharers.remove(key);
+        }
         self.freed = true;
         if asks_anew(old, new) {
             self.filters.revive(key);
@@ -236,7 +241,10 @@ impl Allocator {
             });
             !kept
         });
-        let unwanted = unwanted.map(|entry| entry.key.clone()).collect();
+        let mut unwanted: Vec<Key> = unwanted.map(|entry| entry.key.clone()).collect();
+        if old.appetite.terms.shared {
+            unwanted.extend(self.shared_with(key));
+        }
         self.doom(unwanted)
     }
 
@@ -253,13 +261,15 @@ impl Allocator {
             guarantees.unwrap_or_default()
         };
         let owed = !promised(&delta.old).contains(&promised(&delta.new));
-        if !limited && !owed {
+        let versions = delta.old.as_ref().zip(delta.new.as_ref());
+        let weighed = versions.is_some_and(|(old, new)| old.weight_milli != new.weight_milli);
+        if !limited && !owed && !weighed {
             return Vec::new();
         }
         let unwanted = self.book.iter().filter(|entry| {
             let own = is_within(&entry.pool, &pool.name);
-            // What others are offered may be in the way of a new promise.
-            entry.phase == Phase::Open && (limited && own || owed && !own)
+            // What others are offered may be in the way of a new promise. A new weight changes every share.
+            entry.phase == Phase::Open && (limited && own || owed && !own || weighed)
         });
         let unwanted = unwanted.map(|entry| entry.key.clone()).collect();
         self.doom(unwanted)

@@ -6,7 +6,7 @@
 //! 1. A new offer, or a task's binding, fits beside all other claims: on its agent, in its reservation, under the limits of
 //!    its pools.
 //! 2. The books never hold less than is claimed. An allocator that has not seen something yet
-//!    charges more, not less.
+//!    charges more, not less. Frameworks that share offers are judged by their pools until then.
 //! 3. At rest, when the core has seen everything, the books hold what is claimed and nothing else.
 //! 4. A task has one attempt at a time, and none is replaced before its time (`runs.rs`).
 //! 5. In a round, nobody is given more than one task beyond what water-filling gives it (`fair.rs`).
@@ -293,6 +293,10 @@ impl<'a> Auditor<'a> {
         let known = world.frameworks.iter().map(|framework| &framework.key);
         let keys: BTreeSet<&Key> = self.frameworks.keys().copied().chain(known).collect();
         for key in keys {
+            let framework = world.frameworks.get(key);
+            if !self.rest && framework.is_some_and(|of| of.appetite.terms.shared) {
+                continue;
+            }
             let claimed = total(self.frameworks.get(key).unwrap_or(&Sums::new()));
             self.compare(&format!("framework {key}"), &usage.framework(key), &claimed);
         }

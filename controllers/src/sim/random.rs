@@ -71,7 +71,11 @@ fn cluster(dice: &mut Dice, alike: bool) -> Vec<String> {
         lines.push(format!("framework {name} pool={pool}"));
     }
     if !alike {
-        lines.push("framework e pool=b pools=a external".to_owned());
+        let shared = dice.pick("|shared");
+        lines.push(format!("framework e pool=b pools=a external {shared}"));
+        if !shared.is_empty() {
+            lines.push("framework s pool=a external shared".to_owned());
+        }
     }
     for agent in 1..=2 + dice.roll(4) {
         let (cpus, rack) = (2 + dice.roll(7), dice.pick("r1|r2"));
@@ -120,9 +124,13 @@ fn act(dice: &mut Dice, number: u64) -> String {
         }
         7 => format!("delete r{old} kind=reservations"),
         8 => format!("delete t{old}-1"),
+        17 => format!("{} x{old}", dice.pick("delete|fail")),
         9 | 10 => format!("run t{old}-1"),
         11 => format!("{} t{old}-1", dice.pick("finish|fail")),
-        12 | 13 => format!("accept n{agent} tasks=x{number} cpus=1 refuse=1"),
+        12 | 13 => {
+            let by = dice.pick("|||by=e|by=s");
+            format!("accept n{agent} tasks=x{number} cpus=1 refuse=1 {by}")
+        }
         14 => format!("decline n{agent} refuse=1"),
         15 => format!(
             "pool b weight={} {}",

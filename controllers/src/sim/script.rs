@@ -5,7 +5,7 @@
 //! | `pool NAME weight= policy= ageing=1m reserve=2 placement=Pack limits=cpus:4 guarantees=cpus:2` | the pool is written; `reserve`: its reserve price |
 //! | `agent NAME cpus= mem= cordoned full phase= cluster= rack=r1` | the agent is written, `full` for its disk; `cluster`: the one that it has told its runs, of which `1` is the present; other fields are its attributes |
 //! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2` | the same for one that is drained, is away for maintenance (seconds since 1970: scenarios begin at 1000), keeps tasks away, or holds resources for a pool |
-//! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s` | the framework is written |
+//! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | the framework is written |
 //! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | the same for one that speaks Mesos's API, with its capabilities |
 //! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | the stream of such a framework begins or ends; the framework is ended |
 //! | `renew SERVER` | a server renews the Lease for its streams |
@@ -19,7 +19,7 @@
 //! | `namespace default` | the namespace of everything here is written, so that it can be deleted |
 //! | `delete NAME kind=agents` | an object is deleted, a task unless `kind=` says otherwise |
 //! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task |
-//! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all`, `decline AGENT refuse=5` | the agent's offer is answered; `pool`: the one for this pool, `all`: with all like it |
+//! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all by=e`, `decline AGENT refuse=5` | the agent's offer is answered; `pool`: the one for this pool, `all`: with all like it, `by`: by a framework that it is shared with |
 //! | `beat a,b`, `silence a,b` | these agents were heard just now, or ten seconds ago, the others that are Ready just now |
 //! | `pass MS` | time passes |
 //! | `leader EPOCH` | another leader takes over |
@@ -298,6 +298,7 @@ fn framework(from: &mut Fields<'_>) -> Result<Value, Problem> {
         "demand": {
             "suppressed": from.flag("suppressed"),
             "suppressedPools": list(from.text("suppress")),
+            "shared": from.flag("shared"),
             "revived": from.number("revived", 0)?,
             "total": from.amounts("total")?,
         },
@@ -401,6 +402,7 @@ fn answer(verb: &'static str, agent: &str, from: &mut Fields<'_>) -> Result<Comm
     let names = from.text("tasks").unwrap_or_default();
     let names = names.split(',').filter(|name| !name.is_empty());
     let (pool, all) = (from.text("pool").map(str::to_owned), from.flag("all"));
+    let by = from.text("by");
     let spec = task(from)?;
     let tasks = names.map(|name| json!({ "metadata": { "name": name }, "spec": spec }));
     Ok(Command::Answer(Reply {
@@ -408,7 +410,7 @@ fn answer(verb: &'static str, agent: &str, from: &mut Fields<'_>) -> Result<Comm
         pool,
         all,
         verb,
-        body: json!({ "tasks": tasks.collect::<Vec<_>>(), "refuseSeconds": refuse_s }),
+        body: json!({ "tasks": tasks.collect::<Vec<_>>(), "refuseSeconds": refuse_s, "framework": by }),
     }))
 }
 

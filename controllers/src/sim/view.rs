@@ -83,9 +83,12 @@ fn offer(server: &Server, offer: &Value) -> String {
     let further = framework.is_some_and(|of| of["spec"]["pool"] != spec["pool"]);
     let pool = further.then(|| format!(" for {}", text("pool")));
     let reservation = spec["reservation"].as_str().map(|r| format!(" of {r}"));
+    let others = spec["sharedWith"].as_array().into_iter().flatten();
+    let others = others.filter_map(Value::as_str);
+    let frameworks: Vec<&str> = [text("framework")].into_iter().chain(others).collect();
     format!(
         "{}{} on {}: {}{} {}",
-        text("framework"),
+        frameworks.join(" or "),
         pool.unwrap_or_default(),
         text("agent"),
         exact(&spec["resources"]).unwrap_or_default(),

@@ -155,3 +155,79 @@ fn no_offer_makes_way_for_a_task_that_a_limit_keeps_waiting() {
          e on n1: cpus 7 Open",
     );
 }
+
+#[test]
+fn a_shared_offer_goes_to_the_framework_that_accepts_first() {
+    check(
+        "pool p
+         pool q
+         framework e pool=p external shared
+         framework s pool=p external shared
+         framework alone pool=p external suppressed
+         framework other pool=q external shared suppressed
+         agent n1 cpus=4
+         show offers
+         accept n1 by=s tasks=x cpus=3 refuse=60
+         show shares
+         show offers",
+        "e or s on n1: cpus 4 Open
+         s 1
+         e on n1: cpus 1 Open",
+    );
+}
+
+#[test]
+fn offers_are_shared_within_a_pool_among_those_that_ask_for_it() {
+    for other in ["pool=p external", "pool=q external shared"] {
+        let script = format!(
+            "pool p
+             pool q
+             framework e pool=p external shared
+             framework s {other}
+             agent n1 cpus=4
+             accept n1 by=s tasks=x cpus=1"
+        );
+        let error = controllers::sim::run(&script).unwrap_err();
+        assert!(error.to_string().contains("not for"), "{other}: {error}");
+    }
+}
+
+#[test]
+fn a_framework_that_shares_no_more_loses_what_was_shared_with_it() {
+    check(
+        "pool p
+         framework e pool=p external shared
+         framework s pool=p external shared
+         agent n1 cpus=4
+         show offers
+         framework s pool=p external shared suppressed
+         show offers",
+        "e or s on n1: cpus 4 Open
+         e on n1: cpus 4 Open",
+    );
+}
+
+#[test]
+fn a_new_weight_deals_the_offers_anew() {
+    check(
+        "pool a
+         pool b
+         framework e pool=a external
+         framework s pool=b external
+         agent n1 cpus=1
+         agent n2 cpus=1
+         agent n3 cpus=1
+         agent n4 cpus=1
+         show offers
+         pool b weight=3
+         show offers",
+        "e on n1: cpus 1 Open
+         s on n2: cpus 1 Open
+         e on n3: cpus 1 Open
+         s on n4: cpus 1 Open
+         e on n1: cpus 1 Open
+         s on n2: cpus 1 Open
+         s on n3: cpus 1 Open
+         s on n4: cpus 1 Open",
+    );
+}

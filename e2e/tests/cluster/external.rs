@@ -5,7 +5,7 @@ use std::time::Duration;
 use e2e::{Cluster, Fault, Outcome, Plan, connect, fault, machine, objects, wait};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
-use manifests::kinds::{Offer, OfferPhase};
+use manifests::kinds::{Demand, Offer, OfferPhase};
 use manifests::lifecycle::TaskState::Running;
 use serde_json::{Value, json};
 
@@ -71,6 +71,41 @@ fn more_than_is_offered_is_refused() {
     });
 }
 
+#[test]
+fn a_shared_offer_is_won_by_one_of_its_frameworks() {
+    machine::alone(async || {
+        let cluster = Cluster::start(Plan::new(1, 1).resources("cpus=2;mem=4Gi")).await?;
+        let client = cluster.client("s1").await?;
+        cluster.stoa(&["cordon", "a1"]).await?.ok()?;
+        objects::create_pool(&client, "racers", 1.0).await?;
+        for name in ["first", "second"] {
+            let mut framework = objects::external_framework(name, "racers");
+            framework.spec.demand = Some(Demand {
+                shared: true,
+                ..Demand::default()
+            });
+            objects::create(&client, &framework).await?;
+        }
+        cluster.stoa(&["uncordon", "a1"]).await?.ok()?;
+        let offer = open_offer(&client).await?;
+
+        let (code, answer) = accept_as(&client, &offer, Some("stranger"), "forged", "2").await?;
+        assert_eq!(code, 422, "{answer}");
+        assert!(answer.to_string().contains("not shared with"), "{answer}");
+        let (code, answer) = accept_as(&client, &offer, Some("second"), "won", "2").await?;
+        assert_eq!(code, 200, "{answer}");
+        assert_eq!(answer["status"]["acceptedBy"], "second");
+        let (code, answer) = accept_as(&client, &offer, Some("first"), "late", "2").await?;
+        assert!(matches!(code, 404 | 409), "{code} {answer}");
+
+        let task = objects::reaches(&client, "won", Running, LIMIT).await?;
+        assert_eq!(task.spec.framework, "second");
+        assert_eq!(objects::list_tasks(&client).await?.len(), 1);
+        cluster.finish();
+        Ok(())
+    });
+}
+
 async fn open_offer(client: &Client) -> Outcome<String> {
     let offers: Api<Offer> = Api::namespaced(client.clone(), objects::NAMESPACE);
     wait::until("an open offer", LIMIT, async || {
@@ -87,10 +122,21 @@ async fn open_offer(client: &Client) -> Outcome<String> {
 }
 
 async fn accept(client: &Client, offer: &str, task: &str, cpus: &str) -> Outcome<(u16, Value)> {
+    accept_as(client, offer, None, task, cpus).await
+}
+
+async fn accept_as(
+    client: &Client,
+    offer: &str,
+    framework: Option<&str>,
+    task: &str,
+    cpus: &str,
+) -> Outcome<(u16, Value)> {
     let path = format!("/apis/stoa.dev/v1/namespaces/default/offers/{offer}/accept");
     let resources = json!({"cpus": cpus, "mem": "64Mi"});
     let spec = json!({"command": ["/bin/sleep", "600"], "resources": resources});
-    let body = json!({"tasks": [{"metadata": {"name": task}, "spec": spec}]}).to_string();
+    let tasks = json!([{"metadata": {"name": task}, "spec": spec}]);
+    let body = json!({"framework": framework, "tasks": tasks}).to_string();
     let answer = connect::write(client, "POST", &path, "application/json", body).await?;
     Ok((answer.status.as_u16(), answer.json()))
 }

@@ -132,6 +132,17 @@ pub struct Maintenance {
     pub until: Option<Time>,
 }
 
+impl Maintenance {
+    /// The window that begins first among those that are not over.
+    #[must_use]
+    pub fn next(windows: &[Self], now_ms: u64) -> Option<&Self> {
+        let is_ahead = |until: &Time| i128::from(until.0.as_millisecond()) > i128::from(now_ms);
+        let left = windows.iter();
+        let left = left.filter(|window| window.until.as_ref().is_none_or(is_ahead));
+        left.min_by_key(|window| window.from.as_ref().map(|from| from.0))
+    }
+}
+
 /// Resources of one agent held for a pool.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

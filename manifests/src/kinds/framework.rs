@@ -95,6 +95,9 @@ pub struct Demand {
     /// Total outstanding offers are not grown beyond this.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub total: ResourceList,
+    /// The framework shares its offers with the others of its namespace and pool that say so, and may accept theirs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
     /// Which agents it wants offers of, by pool (Mesos: offer constraints). A pool that is not named here
     /// wants any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

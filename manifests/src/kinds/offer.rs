@@ -7,6 +7,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::agent::Maintenance;
 use super::task::TaskSpec;
 use crate::resources::ResourceList;
 
@@ -25,6 +26,7 @@ use crate::resources::ResourceList;
     derive = "PartialEq",
     selectable = ".spec.framework",
     selectable = ".spec.agent",
+    selectable = ".spec.pool",
     validation = kube::core::Rule::new("self.spec == oldSelf.spec")
         .message("an offer never changes; accept or decline it, and another follows"),
     printcolumn(name = "Framework", type_ = "string", json_path = ".spec.framework"),
@@ -42,6 +44,9 @@ use crate::resources::ResourceList;
 pub struct OfferSpec {
     /// The framework that may accept it.
     pub framework: String,
+    /// Other frameworks that may accept it. The first acceptance wins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_with: Vec<String>,
     /// The pool that is charged.
     pub pool: String,
     /// The agent whose resources are offered.
@@ -54,6 +59,9 @@ pub struct OfferSpec {
     /// The reservation (`namespace/name`) these resources come from, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
+    /// When the agent will next be away.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<Maintenance>,
     /// The allocator withdraws the offer after this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<MicroTime>,
@@ -69,6 +77,9 @@ pub struct OfferStatus {
     /// The tasks launched with it, once Accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub launched: Vec<Launched>,
+    /// The framework that accepted it, if that is one of `spec.sharedWith`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted_by: Option<String>,
     /// What was accepted in all, if other offers were taken with this one.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub accepted: ResourceList,
@@ -115,6 +126,9 @@ pub struct Acceptance {
     /// `OfferAcceptance`; may be left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
+    /// The framework that accepts, if the offer is only shared with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub framework: Option<String>,
     /// The tasks, each either the name of a Pending one or a whole new one.
     #[serde(default)]
     pub tasks: Vec<AcceptedTask>,

@@ -90,7 +90,9 @@ pub fn bind(
     }
     let mut causes = Vec::new();
     let room = room::of(accepted, &mut causes);
-    check_tasks(accepted.offer, &tasks, &mut causes);
+    let taker = taker(accepted.offer, acceptance);
+    check_taker(accepted, taker, &mut causes);
+    check_tasks(taker, &tasks, &mut causes);
     let taken = room::check(&room, &tasks, &accepted.executors, &mut causes);
     if !causes.is_empty() {
         return Err(Refusal::Invalid(causes));
@@ -102,6 +104,13 @@ pub fn bind(
         .collect();
     let offers = answered(accepted, &room, &tasks, acceptance);
     Ok(Bound { offers, tasks })
+}
+
+/// The framework that accepts: the one that the acceptance names, or else the one that the offer was made for.
+#[must_use]
+pub fn taker<'a>(offer: &'a Value, acceptance: &'a Acceptance) -> &'a str {
+    let addressee = offer["spec"]["framework"].as_str().unwrap_or_default();
+    acceptance.framework.as_deref().unwrap_or(addressee)
 }
 
 impl Refusal {
@@ -134,6 +143,10 @@ fn answered(
         "phase": "Accepted", "launched": launched,
         "refuseSeconds": refuse_seconds(acceptance.refuse_seconds),
     });
+    let taker = taker(accepted.offer, acceptance);
+    if offer["spec"]["framework"] != taker {
+        offer["status"]["acceptedBy"] = taker.into();
+    }
     if !offers.is_empty() {
         offer["status"]["accepted"] = json!(room.to_list());
     }
@@ -218,12 +231,33 @@ pub(super) fn check_waits(
     }
 }
 
-fn check_tasks(offer: &Value, tasks: &[Candidate], causes: &mut Vec<Cause>) {
-    let (framework, mut uids) = (&offer["spec"]["framework"], BTreeSet::new());
+/// Checks that every offer was made for the framework, or is shared with it.
+fn check_taker(accepted: &Accepted<'_>, taker: &str, causes: &mut Vec<Cause>) {
+    let is_for = |offer: &Value| {
+        let spec = &offer["spec"];
+        let mut others = spec["sharedWith"].as_array().into_iter().flatten();
+        spec["framework"] == taker || others.any(|other| other == taker)
+    };
+    if !is_for(accepted.offer) {
+        let addressee = &accepted.offer["spec"]["framework"];
+        let text = format!("the offer is for framework {addressee}, and not shared with this one");
+        causes.push(Cause::invalid("framework", &json!(taker), &text));
+        return;
+    }
+    let further = accepted.further.iter().enumerate();
+    for (n, offer) in further.filter(|(_, offer)| !is_for(offer)) {
+        let name = metadata::text(offer, "name");
+        let text = format!("Invalid value: {name:?}: it is of another framework");
+        causes.push(Cause::of(format!("offers[{n}]"), text));
+    }
+}
+
+fn check_tasks(framework: &str, tasks: &[Candidate], causes: &mut Vec<Cause>) {
+    let mut uids = BTreeSet::new();
     for (n, Candidate { task, .. }) in tasks.iter().enumerate() {
         let own = &task["spec"]["framework"];
         if own != framework {
-            let text = format!("the offer is for framework {framework}");
+            let text = format!("the offer is for framework {framework:?}");
             causes.push(Cause::invalid(
                 format!("tasks[{n}].spec.framework"),
                 own,

@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::bind::{Accepted, Candidate};
 
 /// In what all offers of one acceptance have to agree.
-const ALIKE: [&str; 4] = ["framework", "agent", "pool", "reservation"];
+const ALIKE: [&str; 3] = ["agent", "pool", "reservation"];
 
 /// What all accepted offers hold together.
 pub(super) fn of(accepted: &Accepted<'_>, causes: &mut Vec<Cause>) -> Resources {
@@ -111,14 +111,13 @@ fn fit(
     })
 }
 
-/// True of an executor of the offer's framework that runs on the offer's agent.
-pub(super) fn is_executor(task: &Value, offer: &Value) -> bool {
+/// True of an executor of the framework that runs on the offer's agent.
+pub(super) fn is_executor(task: &Value, offer: &Value, framework: &str) -> bool {
     let (spec, state) = (&task["spec"], &task["status"]["state"]);
     let state = TaskState::deserialize(state).unwrap_or_default();
-    let same = |field: &str| spec[field] == offer["spec"][field];
     !spec["mesos"]["executor"].is_null()
-        && same("framework")
-        && same("agent")
+        && spec["framework"] == framework
+        && spec["agent"] == offer["spec"]["agent"]
         && state.is_active()
         && state != TaskState::Killing
         && spec["killed"] != true
@@ -271,7 +270,7 @@ mod tests {
             task["spec"]["agent"] = "a1".into();
             task["status"] = json!({"state": "Running"});
             *task.pointer_mut(field).unwrap() = value;
-            is_executor(&task, &offer)
+            is_executor(&task, &offer, "f")
         };
         for (field, value, expected) in [
             ("/status/state", "Staging", true),

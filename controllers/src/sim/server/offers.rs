@@ -20,7 +20,8 @@ impl Server {
 
     /// Binds the tasks that the body names, and those that it brings along.
     pub(super) fn accept(&mut self, key: &Key, body: &Value) -> Result<(), Refusal> {
-        let mut offer = self.open(key)?;
+        let mut stored = self.open(key)?;
+        let offer = taken_by(&stored, &body["framework"])?;
         let all = self.join(key, &offer, body)?;
         let (charged, mut left) = (self.charged(key, &offer), all.clone());
         let mut launched = Vec::new();
@@ -54,11 +55,11 @@ impl Server {
             let uid = &self.known("tasks", &name)?["metadata"]["uid"];
             launched.push(json!({ "name": &*name.name, "uid": uid, "attempt": attempt }));
         }
-        offer["status"] = json!({
+        stored["status"] = json!({
             "phase": "Accepted", "launched": launched, "refuseSeconds": body["refuseSeconds"],
-            "accepted": all.to_list(),
+            "accepted": all.to_list(), "acceptedBy": body["framework"],
         });
-        self.store("offers", key, offer)
+        self.store("offers", key, stored)
     }
 
     /// Binds a task as the scheduler says.
@@ -166,6 +167,18 @@ impl Server {
         }
         Ok((key, task))
     }
+}
+
+/// The offer as if it had been made for the framework that accepts it; `taker` is null for its own.
+fn taken_by(offer: &Value, taker: &Value) -> Result<Value, Refusal> {
+    let mut offer = offer.clone();
+    let mut others = offer["spec"]["sharedWith"].as_array().into_iter().flatten();
+    if others.any(|other| other == taker) {
+        offer["spec"]["framework"] = taker.clone();
+    } else if !taker.is_null() && offer["spec"]["framework"] != *taker {
+        return Err(refusal(422, &format!("the offer is not for {taker}")));
+    }
+    Ok(offer)
 }
 
 /// What a task takes that is bound with these ports.
