@@ -4,6 +4,8 @@
     reason = "here the clock is read and ids are drawn"
 )]
 
+mod calendar;
+
 pub mod calls;
 
 pub mod launch;

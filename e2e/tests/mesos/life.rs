@@ -199,3 +199,43 @@ pub(crate) fn of_a_group() {
         Ok(())
     });
 }
+
+/// Maintenance stands in offers, and comes as an inverse offer to a framework that has a task there.
+pub(crate) fn with_maintenance() {
+    machine::alone(async || {
+        let (cluster, address) = small().await?;
+        let info = scheduler::framework("warned", 600.0);
+        let mut framework = Scheduler::start(&address, Format::Protobuf, info).await?;
+        let offer = framework.offer().await?;
+        let task = scheduler::command("stays", &offer, "sleep 600");
+        framework.launch(&offer, &[task]).await?;
+        framework.until("stays", "TASK_RUNNING").await?;
+
+        let plan = async |windows: Value| {
+            let patch = json!({"spec": {"maintenance": windows}}).to_string();
+            cluster.stoa(&["patch", "agent/a1", "-p", &patch]).await?.ok()
+        };
+        plan(json!([{"from": "2100-01-01T00:00:00Z"}])).await?;
+        let away = json!({"start": {"nanoseconds": 4_102_444_800_000_000_000_i64}});
+        let is_warning = |event: &Value| event["type"] == "INVERSE_OFFERS";
+        let first = framework.event("an inverse offer", is_warning).await?;
+        let first = &first["inverse_offers"]["inverse_offers"][0];
+        assert_eq!(first["agent_id"]["value"], "a1");
+        assert_eq!(first["unavailability"], away);
+        let tells = |event: &Value| event["offers"]["offers"][0]["unavailability"] == away;
+        framework.event("an offer that tells of it", tells).await?;
+
+        let answer = json!({"inverse_offer_ids": [first["id"]], "filters": {"refuse_seconds": 0}});
+        framework.call("DECLINE_INVERSE_OFFERS", answer).await?;
+        let second = framework.event("another inverse offer", is_warning).await?;
+        plan(json!([])).await?;
+        let is_end = |event: &Value| event["type"] == "RESCIND_INVERSE_OFFER";
+        let end = framework.event("its end", is_end).await?;
+        assert_eq!(
+            end["rescind_inverse_offer"]["inverse_offer_id"],
+            second["inverse_offers"]["inverse_offers"][0]["id"]
+        );
+        cluster.finish();
+        Ok(())
+    });
+}

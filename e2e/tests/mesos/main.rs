@@ -24,10 +24,11 @@ fn main() -> ExitCode {
 
 /// All tests.
 fn trials() -> Vec<Trial> {
-    let own: [(&str, fn()); 10] = [
+    let own: [(&str, fn()); 11] = [
         ("life::in_json", life::in_json),
         ("life::in_protobuf", life::in_protobuf),
         ("life::of_a_group", life::of_a_group),
+        ("life::with_maintenance", life::with_maintenance),
         (
             "executor::runs_tasks_and_talks",
             executor::runs_tasks_and_talks,

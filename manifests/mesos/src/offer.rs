@@ -1,6 +1,7 @@
 //! `Offer`: resources of one agent, as Mesos shows them to a framework.
 
-use manifests::kinds::OfferSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::kinds::{Maintenance, OfferSpec};
 use serde_json::{Value, json};
 
 use crate::amounts;
@@ -52,7 +53,23 @@ pub fn of(name: &str, offer: &OfferSpec, role: &str, address: &str, can: Abiliti
         shown["domain"] =
             json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}});
     }
+    if let Some(window) = &offer.maintenance {
+        shown["unavailability"] = unavailability(window);
+    }
     shown["resources"] = resources.into();
+    shown
+}
+
+/// `Unavailability`: when a machine is away.
+#[must_use]
+pub fn unavailability(window: &Maintenance) -> Value {
+    let nanoseconds = |at: &Time| i64::try_from(at.0.as_nanosecond()).unwrap_or(i64::MAX);
+    let from = window.from.as_ref().map_or(0, nanoseconds);
+    let mut shown = json!({"start": {"nanoseconds": from}});
+    if let Some(until) = &window.until {
+        let duration = nanoseconds(until).saturating_sub(from);
+        shown["duration"] = json!({"nanoseconds": duration});
+    }
     shown
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use door::{Answer, text};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -61,7 +62,11 @@ pub(super) async fn perform(
         "MESSAGE" => at.message(body).await,
         "TEARDOWN" => at.teardown().await,
         "UPDATE_FRAMEWORK" => return subscribe::update(caller, &desk.office, call).await,
-        // Accepted and without effect, as in Mesos' own allocator: REQUEST, inverse offers, operations.
+        "ACCEPT_INVERSE_OFFERS" | "DECLINE_INVERSE_OFFERS" => {
+            at.heed(body);
+            Ok(())
+        }
+        // Accepted and without effect, as in Mesos' own allocator: REQUEST, operations.
         _ => Ok(()),
     };
     match done {
@@ -105,6 +110,17 @@ impl Desktop<'_> {
         let named: Vec<String> = named.cloned().collect();
         let declined = stream::iter(named).map(|offer| self.give_back(offer, refuse_seconds));
         declined.buffer_unordered(AT_ONCE).try_collect().await
+    }
+
+    /// Notes the answer to inverse offers. Accepting and declining are the same: both are advice.
+    fn heed(&self, body: &Value) {
+        let answered = ids(&body["inverse_offer_ids"]).into_iter().collect();
+        let pause = seconds(body).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        let refuse_ms = pause.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
+        self.line.act(|session| {
+            session.heed(&answered, refuse_ms, super::now_ms());
+            None
+        });
     }
 
     async fn give_back(&self, offer: String, refuse_seconds: Option<f64>) -> kube::Result<()> {

@@ -15,14 +15,14 @@ use kube::{Api, Client};
 use manifests::kinds::{Agent, Framework, Offer, Task};
 use mesos::wire::{self, Format, Message};
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::now_ms;
 use super::objects::{Shelf, code};
 use crate::scheduler::events;
-use crate::scheduler::session::{Out, Session};
+use crate::scheduler::session::{Out, Session, Windows};
 
 /// Writes under way for one framework.
 const CHORES_AT_ONCE: usize = 32;
@@ -208,6 +208,13 @@ impl Line {
         }
     }
 
+    /// A second has passed.
+    fn tick(&self, windows: &Windows) {
+        self.act(|session| session.tick(now_ms()));
+        let framework = json!({"value": self.framework});
+        self.act(|session| session.warn(&framework, windows, now_ms()));
+    }
+
     /// Whether it still stands.
     #[must_use]
     pub fn stands(&self) -> bool {
@@ -219,6 +226,7 @@ impl Line {
 pub(super) async fn run(
     line: Arc<Line>,
     chores: mpsc::Receiver<Chore>,
+    windows: watch::Receiver<Arc<Windows>>,
     client: Client,
     stop: CancellationToken,
 ) {
@@ -232,7 +240,7 @@ pub(super) async fn run(
     tokio::select! {
         () = line.feed.closed() => {}
         () = stop.cancelled() => {}
-        () = follow(&line, &client) => {}
+        () = follow(&line, &windows, &client) => {}
     }
     let was_ended = line.over.is_cancelled();
     line.over.cancel();
@@ -246,7 +254,7 @@ pub(super) async fn run(
 }
 
 /// Follows what the framework has, until the session is over.
-async fn follow(line: &Line, client: &Client) {
+async fn follow(line: &Line, windows: &watch::Receiver<Arc<Windows>>, client: &Client) {
     let (namespace, framework) = (&line.namespace, &line.framework);
     let own = format!("spec.framework={framework}");
     let pauses = Backoff::doubling(20, PAUSE_MAX_MS);
@@ -278,7 +286,7 @@ async fn follow(line: &Line, client: &Client) {
                 line.act(|session| session.speak(now_ms()));
             }
             _ = beat.tick() => line.tell(&events::heartbeat()),
-            _ = tick.tick() => line.act(|session| session.tick(now_ms())),
+            _ = tick.tick() => line.tick(&windows.borrow()),
             change = itself.next() => match change {
                 Ok(Change::Reset) => exists = false,
                 Ok(Change::Item(framework)) => {

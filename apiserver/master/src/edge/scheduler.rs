@@ -9,6 +9,7 @@ use mesos::wire::{self, Format, Message};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
+use super::calendar::Calendar;
 use super::line::Line;
 use super::{calls, presence, subscribe};
 use crate::callers::{Caller, Callers};
@@ -28,6 +29,7 @@ pub struct Desk {
     pub office: Office,
     /// Ends all streams.
     pub stop: CancellationToken,
+    pub(super) calendar: Calendar,
     lines: Mutex<HashMap<(String, String), Arc<Line>>>,
 }
 
@@ -38,6 +40,7 @@ impl Desk {
         Self {
             office,
             stop,
+            calendar: Calendar::default(),
             lines: Mutex::default(),
         }
     }

@@ -289,6 +289,7 @@ fn open(desk: &Arc<Desk>, opening: Opening, master: &Value) -> Answer {
         line::run(
             Arc::clone(&line),
             chores,
+            desk.calendar.windows(&desk.office.client, &desk.stop),
             desk.office.client.clone(),
             desk.stop.clone(),
         )

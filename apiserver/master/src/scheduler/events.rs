@@ -44,6 +44,21 @@ pub fn rescind(offer: &str) -> Value {
     json!({"type": "RESCIND", "rescind": {"offer_id": {"value": offer}}})
 }
 
+/// `INVERSE_OFFERS`, of one: the agent will be away at this time.
+#[must_use]
+pub fn inverse_offer(id: &str, framework: &Value, agent: &str, unavailability: &Value) -> Value {
+    json!({"type": "INVERSE_OFFERS", "inverse_offers": {"inverse_offers": [{
+        "id": {"value": id}, "framework_id": framework, "agent_id": {"value": agent},
+        "unavailability": unavailability,
+    }]}})
+}
+
+/// `RESCIND_INVERSE_OFFER`.
+#[must_use]
+pub fn rescind_inverse_offer(id: &str) -> Value {
+    json!({"type": "RESCIND_INVERSE_OFFER", "rescind_inverse_offer": {"inverse_offer_id": {"value": id}}})
+}
+
 /// `MESSAGE` of an executor.
 #[must_use]
 pub fn message(agent: &str, executor: &str, data: &str) -> Value {

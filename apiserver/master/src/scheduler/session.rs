@@ -3,6 +3,7 @@
 //! Everything that must not be forgotten is in the objects. What a session remembers is what it has told on
 //! this very stream; the next stream begins anew from the objects.
 
+mod inverse;
 mod reconcile;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use manifests::lifecycle::TaskState;
 use mesos::status::{self, Abilities};
 use serde_json::{Value, json};
 
+pub use self::inverse::Windows;
 use super::{check, events};
 
 /// Label of tasks that were launched as one group: when one ends badly, the others are stopped.
@@ -71,6 +73,7 @@ pub struct Session {
     offers: BTreeSet<String>,
     /// Offers that it answered: their end is no news.
     answered: BTreeSet<String>,
+    notices: inverse::Notices,
     /// The version of the framework in which it is taken to be disconnected.
     missed: Option<String>,
     /// Updates wait: see [`Session::speak`].
@@ -123,6 +126,7 @@ impl Session {
             broken: BTreeMap::new(),
             offers: BTreeSet::new(),
             answered: BTreeSet::new(),
+            notices: inverse::Notices::default(),
             missed: None,
             quiet: true,
         }
@@ -165,8 +169,7 @@ impl Session {
         let pool = &offer.spec.pool;
         let own = self.roles.iter().find(|(_, own)| own == pool);
         let role = own.map_or_else(|| mesos::names::role(pool), |(role, _)| role.clone());
-        let shown = mesos::offer::of(&name, &offer.spec, &role, address, self.can);
-        let mut shown = shown;
+        let mut shown = mesos::offer::of(&name, &offer.spec, &role, address, self.can);
         let executors = self.executors_on(&offer.spec.agent);
         let executors: Vec<Value> = executors.map(|(_, id)| json!({"value": id})).collect();
         if !executors.is_empty() {

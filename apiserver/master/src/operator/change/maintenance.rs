@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::{Operation, Verb};
 use manifests::kinds::{Agent, Maintenance};
+use mesos::offer::unavailability;
 use serde_json::{Map, Value, json};
 
 use super::operation;
@@ -212,18 +213,6 @@ impl<'a> Machines<'a> {
         }
         Ok(found)
     }
-}
-
-/// `Unavailability`.
-fn unavailability(window: &Maintenance) -> Value {
-    let nanoseconds = |at: Timestamp| i64::try_from(at.as_nanosecond()).unwrap_or(i64::MAX);
-    let from = window.from.as_ref().map_or(0, |from| nanoseconds(from.0));
-    let mut shown = json!({"start": {"nanoseconds": from}});
-    if let Some(until) = &window.until {
-        let duration = nanoseconds(until.0).saturating_sub(from);
-        shown["duration"] = json!({"nanoseconds": duration});
-    }
-    shown
 }
 
 fn read(unavailability: &Value) -> Result<Maintenance, Refusal> {

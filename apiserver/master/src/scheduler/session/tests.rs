@@ -227,3 +227,33 @@ fn a_group_is_stopped_in_whatever_order_its_tasks_are_seen() {
     session.task_gone("a");
     assert!(session.tick(6).is_empty());
 }
+
+#[test]
+fn a_framework_is_warned_of_maintenance_where_it_has_tasks() {
+    let windows = |from: &str| -> Windows {
+        let window = json!([{"from": from, "until": "1970-01-01T01:00:00Z"}]);
+        serde_json::from_value(json!({"a1": window, "a2": window})).unwrap()
+    };
+    let (early, late) = (windows("1970-01-01T00:10:00Z"), windows("1970-01-01T00:20:00Z"));
+    let (mut session, id) = (session(), json!({"value": "f"}));
+    assert!(session.warn(&id, &early, 0).is_empty());
+
+    session.task(&task("Running", &[]), 0);
+    let expected = events::inverse_offer(
+        "inverse-s-1",
+        &id,
+        "a1",
+        &json!({"start": {"nanoseconds": 600_000_000_000_i64}, "duration": {"nanoseconds": 3_000_000_000_000_i64}}),
+    );
+    assert_eq!(session.warn(&id, &early, 0), [Out::Tell(expected)]);
+    assert!(session.warn(&id, &early, 60_000).is_empty());
+
+    session.heed(&["inverse-s-1".to_owned()].into(), None, 60_000);
+    assert!(session.warn(&id, &early, 64_999).is_empty());
+    assert_eq!(told(session.warn(&id, &early, 65_000)), ["INVERSE_OFFERS "]);
+
+    let moved = told(session.warn(&id, &late, 66_000));
+    assert_eq!(moved, ["RESCIND_INVERSE_OFFER ", "INVERSE_OFFERS "]);
+    let over = told(session.warn(&id, &late, 3_600_000));
+    assert_eq!(over, ["RESCIND_INVERSE_OFFER "]);
+}
