@@ -1,6 +1,9 @@
 //! The central promise, broken at on purpose: whatever process is killed and whatever disk is lost,
 //! every task runs exactly once, every acknowledged object is there, and all replicas agree.
 
+pub mod contention;
+mod journal;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

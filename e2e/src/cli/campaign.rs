@@ -23,6 +23,9 @@ pub struct Args {
     /// Campaigns, each with the next seed.
     #[arg(long, default_value_t = 1)]
     repeat: u64,
+    /// Kill leaders during gangs, preemptions, reservations and drains instead.
+    #[arg(long, conflicts_with = "tasks")]
+    contended: bool,
 }
 
 /// Runs the campaigns one after another.
@@ -31,6 +34,10 @@ pub struct Args {
 /// When the promise did not hold, with the command that repeats it.
 pub async fn run(args: &Args) -> Outcome<ExitCode> {
     for seed in args.seed..args.seed + args.repeat {
+        if args.contended {
+            contended(args.rounds, seed).await?;
+            continue;
+        }
         let options = campaign::Options {
             tasks: args.tasks,
             rounds: args.rounds,
@@ -48,4 +55,13 @@ pub async fn run(args: &Args) -> Outcome<ExitCode> {
         );
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn contended(rounds: usize, seed: u64) -> Outcome<()> {
+    let runs = campaign::contention::run(rounds, seed).await.map_err(|fault| {
+        let again = format!("stoa-e2e campaign --contended --seed {seed} --rounds {rounds}");
+        Fault::new(format!("{fault}\nagain: {again}"))
+    })?;
+    println!("seed {seed}: {runs} runs; none lost, none doubled, no agent over-committed");
+    Ok(())
 }

@@ -11,3 +11,12 @@ fn every_task_runs_exactly_once_whatever_is_killed() {
         Ok(())
     });
 }
+
+#[test]
+fn gangs_preemptions_reservations_and_drains_outlive_their_leader() {
+    machine::alone(async || {
+        let runs = campaign::contention::run(1, 1).await?;
+        assert!(runs > 17, "no service was stopped: {runs} runs");
+        Ok(())
+    });
+}
