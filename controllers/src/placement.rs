@@ -6,7 +6,7 @@ mod taste;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{AgentPhase, Constraint, Strategy};
+use manifests::kinds::{Ability, AgentPhase, Constraint, Strategy};
 use manifests::ports::Wish;
 use manifests::resources::{PORTS, Ranges, Resources, Short};
 
@@ -83,6 +83,8 @@ pub enum Obstacle {
     Elsewhere,
     /// A constraint does not hold.
     Constraint(Constraint),
+    /// The agent cannot do what it needs.
+    Unable(Ability),
     /// None of the terms of its node affinity holds.
     Affinity,
     /// A taint keeps it away, as `key=value:effect`.
@@ -107,6 +109,7 @@ impl Obstacle {
     #[must_use]
     pub fn told(&self) -> Option<String> {
         match self {
+            Self::Unable(ability) => Some(format!("cannot {ability}")),
             Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
             Self::Tainted(taint) => {
                 Some(format!("has the taint {taint}, which it does not tolerate"))
@@ -182,6 +185,9 @@ fn suits(agent: &Agent, ask: &Ask<'_>) -> Result<(), Obstacle> {
         return Err(Obstacle::Constraint(broken.clone()));
     }
     for shape in &ask.shapes {
+        if let Some(ability) = shape.needs.beyond(agent.abilities) {
+            return Err(Obstacle::Unable(ability));
+        }
         let terms = shape.wishes.as_deref().and_then(required);
         if terms.is_some_and(|terms| !terms.iter().any(|term| includes(term, agent))) {
             return Err(Obstacle::Affinity);

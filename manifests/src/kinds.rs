@@ -22,6 +22,8 @@ pub mod offer;
 
 pub mod agent;
 
+pub mod ability;
+
 pub mod revocation;
 
 pub mod mesos;
@@ -33,6 +35,7 @@ use std::sync::LazyLock;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 
+pub use ability::{Ability, AbilitySet};
 pub use agent::{
     Afterwards, Agent, AgentPhase, AgentSpec, AgentStatus, Drain, Maintenance, Reserved,
 };

@@ -8,6 +8,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use manifests::kinds::Ability;
 use serde::{Deserialize, Serialize};
 
 use self::filter::Profile;
@@ -61,6 +62,8 @@ pub enum Step {
     },
     /// Sees these files and no others, in a mount namespace of its own.
     Root(Tree),
+    /// Becomes root of the run's user namespace. The files of [`Step::Root`] are shown as that namespace's.
+    Users,
     /// Becomes another user, or gives up rights of its own.
     Identity(Identity),
     /// Gains no rights by starting a program, for ever.
@@ -127,9 +130,26 @@ pub struct Abilities {
     pub overlay: bool,
     /// System calls can be filtered.
     pub filters: bool,
+    /// There may be user namespaces, and layers can be shown as theirs (5.19 or newer).
+    pub user_namespaces: bool,
 }
 
 impl Abilities {
+    /// What the agent tells the servers, so that it is given only tasks that it can run.
+    #[must_use]
+    pub fn told(&self) -> Vec<&'static str> {
+        let images = self.users && self.mounts && self.overlay;
+        let table = [
+            (images, Ability::Images),
+            (self.mounts, Ability::Mounts),
+            (self.users, Ability::Users),
+            (self.filters, Ability::Seccomp),
+            (images && self.user_namespaces, Ability::UserNamespaces),
+        ];
+        let able = table.into_iter().filter(|(can, _)| *can);
+        able.map(|(_, ability)| ability.name()).collect()
+    }
+
     /// What tasks cannot have on this machine, in words.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
@@ -148,6 +168,8 @@ const USERS: &str = "users: only an agent that runs as root starts commands as a
 const MOUNTS: &str = "images and volumes: the agent may not mount here; it has to run as root, outside of \
                       containers that forbid it, on Linux 5.12 or newer";
 const OVERLAY: &str = "images: this kernel has no overlayfs";
+const USER_NAMESPACES: &str =
+    "hostUsers: this takes Linux 5.19 or newer, and user.max_user_namespaces above 0";
 const FILTERS: &str = "seccomp: this kernel does not filter system calls";
 
 /// Checks that this machine can take all of these steps.
@@ -189,6 +211,7 @@ impl Step {
             | Self::Namespaces { .. }
             | Self::Network { .. }
             | Self::Hostname { .. } => unless(can.mounts, MOUNTS),
+            Self::Users => unless(can.user_namespaces, USER_NAMESPACES),
             Self::Identity(_) => unless(can.users, USERS),
             Self::SystemCalls { .. } => unless(can.filters, FILTERS),
             Self::Session
@@ -212,6 +235,7 @@ impl Step {
             | Self::Limit { .. }
             | Self::Umask { .. }
             | Self::Descriptors
+            | Self::Users
             | Self::Identity(_)
             | Self::NoNewPrivileges
             | Self::SystemCalls { .. }
@@ -239,6 +263,7 @@ impl Step {
             | Self::Umask { .. }
             | Self::Descriptors
             | Self::Root(_)
+            | Self::Users
             | Self::Identity(_)
             | Self::NoNewPrivileges
             | Self::SystemCalls { .. }
@@ -266,6 +291,7 @@ impl fmt::Display for Step {
             Self::Network { path } => write!(f, "the network of {}", path.display()),
             Self::Hostname { name } => write!(f, "the host name {name:?}"),
             Self::Root(tree) => write!(f, "{tree}"),
+            Self::Users => write!(f, "users of its own"),
             Self::Identity(identity) => write!(f, "{identity}"),
             Self::NoNewPrivileges => write!(f, "no new privileges"),
             Self::SystemCalls { profile } => write!(f, "{profile}"),
@@ -306,6 +332,7 @@ mod tests {
         mounts: false,
         overlay: false,
         filters: false,
+        user_namespaces: false,
     };
 
     #[test]

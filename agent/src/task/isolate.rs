@@ -128,6 +128,7 @@ impl Context<'_> {
             steps.push(Step::Namespaces { of });
         }
         steps.extend(self.tree(rights, working_dir)?.map(Step::Root));
+        steps.extend(self.pod.own_users.then_some(Step::Users));
         steps.extend(rights.steps());
         confine::check(&steps, can).map(|()| steps)
     }

@@ -39,6 +39,9 @@ pub struct Pod {
     /// What all of them may do, unless they say otherwise.
     #[serde(default)]
     pub security: Security,
+    /// True: they share a user namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub own_users: bool,
     /// Secrets with credentials of registries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pull_secrets: Vec<String>,

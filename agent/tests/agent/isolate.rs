@@ -17,7 +17,11 @@ use tempfile::TempDir;
 use super::supervisor::SUPERVISOR;
 
 /// Everything here needs mounts.
-pub(crate) const TESTS: [(&str, fn()); 8] = [
+pub(crate) const TESTS: [(&str, fn()); 9] = [
+    (
+        "isolate::root_of_a_user_namespace_is_nobody_on_the_machine",
+        root_of_a_user_namespace_is_nobody_on_the_machine,
+    ),
     (
         "isolate::a_process_has_the_rights_that_its_plan_says",
         a_process_has_the_rights_that_its_plan_says,
@@ -73,6 +77,7 @@ const CAN: Abilities = Abilities {
     mounts: true,
     overlay: true,
     filters: true,
+    user_namespaces: true,
 };
 
 /// A run of one process.
@@ -308,4 +313,30 @@ fn another_user_has_the_machines_files_but_not_the_agents() {
     let script = "id -u; cd $STOA_SANDBOX && echo a > mine && cat mine; ls ../..; ls ..; test -e /etc/passwd";
     let case = Case::machine(script).with(|case| case.pod.security.run_as_user = Some(5_000));
     assert_eq!(case.run().0, "5000\na\nsandboxes\nu.0\n");
+}
+
+fn root_of_a_user_namespace_is_nobody_on_the_machine() {
+    let script = "read inside outside count < /proc/self/uid_map
+                  echo $(id -u) $inside $((outside >= 0x70000000)) $count
+                  stat -c %u /etc/passwd / $STOA_SANDBOX
+                  echo more >> /etc/passwd && echo changed > /dev/stdout
+                  touch $STOA_SANDBOX/own $STOA_SANDBOX/given && chown 1033 $STOA_SANDBOX/given
+                  stat -c %u /proc/sys/kernel";
+    let (said, root) = Case::image(script)
+        .with(|case| case.pod.own_users = true)
+        .run();
+    assert_eq!(said, "0 0 1 65536\n0\n0\n0\nchanged\n65534\n");
+    // The disk knows nothing of the range.
+    let owner = |name| {
+        fs::metadata(root.path().join("agent/sandboxes/u.0").join(name))
+            .unwrap()
+            .uid()
+    };
+    assert_eq!((owner("own"), owner("given")), (0, 1_033));
+
+    let other = Case::image("id -u > /dev/stdout; touch $STOA_SANDBOX/own").with(|case| {
+        case.pod.own_users = true;
+        case.pod.security.run_as_user = Some(1_033);
+    });
+    assert_eq!(other.run().0, "1033\n");
 }

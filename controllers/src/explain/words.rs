@@ -34,7 +34,7 @@ pub(super) fn words(obstacle: &Obstacle, agent: &Agent) -> (Cause, String) {
             let text = format!("wants {attribute} {operator:?}{values}");
             (Cause::Constraint, text)
         }
-        Obstacle::Affinity | Obstacle::Tainted(_) | Obstacle::Company(_) => {
+        Obstacle::Unable(_) | Obstacle::Affinity | Obstacle::Tainted(_) | Obstacle::Company(_) => {
             (Cause::Constraint, told())
         }
         Obstacle::PortTaken(ports) => (

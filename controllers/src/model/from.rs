@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::explain::Explanation;
-use manifests::kinds::{self, RestartPolicy};
+use manifests::kinds::{self, AbilitySet, RestartPolicy};
 use manifests::lifecycle;
 use manifests::ports::Wish;
 use manifests::resources::{ResourceList, Resources, canonical};
@@ -155,7 +155,7 @@ impl Kept for Task {
         let bound = status.process.as_ref().filter(changed);
         let retry_at_ms = lifecycle::should_retry(&spec, &status, now_ms);
         let labels = kind.metadata.labels.take().unwrap_or_default();
-        let wishes = wishes(&mut spec);
+        let (needs, wishes) = (AbilitySet::needed(&spec), wishes(&mut spec));
         Self {
             returns: retry_at_ms.is_some_and(|at| at <= now_ms)
                 && kind.metadata.deletion_timestamp.is_none(),
@@ -172,6 +172,7 @@ impl Kept for Task {
                 resources,
                 ports: Wish::of(&spec),
                 constraints: spec.constraints,
+                needs,
                 wishes,
             }),
             priority: spec.priority,
@@ -307,6 +308,7 @@ impl Kept for Agent {
             boot_id: status.boot_id,
             unschedulable: kind.spec.unschedulable,
             attributes: kind.spec.attributes,
+            abilities: AbilitySet::told(status.abilities.as_deref()),
             taints: kind.spec.taints,
             drain: kind.spec.drain,
             maintenance: kind.spec.maintenance,

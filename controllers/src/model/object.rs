@@ -311,6 +311,8 @@ pub struct Agent {
     pub unschedulable: bool,
     /// Attributes.
     pub attributes: BTreeMap<String, String>,
+    /// What it can do for tasks.
+    pub abilities: manifests::kinds::AbilitySet,
     /// Whom it keeps away.
     pub taints: Vec<Taint>,
     /// It is being emptied.

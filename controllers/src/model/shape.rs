@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Affinity, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::kinds::Constraint;
+use manifests::kinds::{AbilitySet, Constraint};
 use manifests::ports::Wish;
 use manifests::resources::Resources;
 
@@ -31,6 +31,8 @@ pub struct Shape {
     pub ports: Wish,
     /// Which agents will do.
     pub constraints: Vec<Constraint>,
+    /// What its agent must be able to do.
+    pub needs: AbilitySet,
     /// What else it asks of the place; most tasks ask for nothing.
     pub wishes: Option<Box<Wishes>>,
 }
@@ -109,6 +111,7 @@ impl Shape {
         self.resources == other.resources
             && self.ports == other.ports
             && self.constraints == other.constraints
+            && self.needs == other.needs
             && self.wishes == other.wishes
     }
 }
@@ -156,10 +159,14 @@ impl Shapes {
             resources,
             ports,
             constraints,
+            needs,
             wishes,
             ..
         } = shape;
-        let mut text = format!("{resources}|{} {}|{constraints:?}", ports.named, ports.any);
+        let mut text = format!(
+            "{resources}|{} {}|{constraints:?}|{needs:?}",
+            ports.named, ports.any
+        );
         if let Some(wishes) = wishes {
             text.push_str(&format!("|{wishes:?}"));
         }

@@ -117,6 +117,7 @@ proptest! {
                 resources: amount(1 + act.2 / 2, act.3 / 2),
                 ports: Wish::default(),
                 constraints: Vec::new(),
+                needs: manifests::kinds::AbilitySet::default(),
                 wishes: None,
             };
             for (pool, strategy) in [("a.b", Strategy::Spread), ("a", Strategy::Pack), ("c", Strategy::Pack), ("c", Strategy::Spread)] {

@@ -4,13 +4,13 @@
 //! |---|---|
 //! | `pool NAME weight= policy= ageing=1m reserve=2 placement=Pack limits=cpus:4 guarantees=cpus:2` | the pool is written; `reserve`: its reserve price |
 //! | `agent NAME cpus= mem= cordoned full phase= cluster= rack=r1` | the agent is written, `full` for its disk; `cluster`: the one that it has told its runs, of which `1` is the present; other fields are its attributes |
-//! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2` | the same for one that is drained, is away for maintenance (seconds since 1970: scenarios begin at 1000), keeps tasks away, or holds resources for a pool |
+//! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | the same for one that has only these abilities, is drained, is away for maintenance (seconds since 1970: scenarios begin at 1000), keeps tasks away, or holds resources for a pool |
 //! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | the framework is written |
 //! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | the same for one that speaks Mesos's API, with its capabilities |
 //! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | the stream of such a framework begins or ends; the framework is ended |
 //! | `renew SERVER` | a server renews the Lease for its streams |
 //! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | tasks are written; `replace`: for how long they wait for a silent agent, or `never` |
-//! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu` | what tasks ask of their place, beside the fields above; without `@`, an agent is the place |
+//! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | what tasks ask of their place, beside the fields above; without `@`, an agent is the place |
 //! | `group NAME framework= size= same cpus=` | the group is written; `same`: all on one agent |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | the reservation is written |
 //! | `pool NAME preempts lend defrag` | its tasks stop those of lower priority; its guarantee is lent; its tasks move so that larger ones fit |
@@ -222,6 +222,7 @@ fn agent(name: &str, from: &mut Fields<'_>) -> Result<Command, Problem> {
     let (resources, cordoned) = (from.resources()?, from.flag("cordoned"));
     let phase = from.text("phase").unwrap_or("Ready");
     let cluster = from.text("cluster");
+    let abilities = from.text("can").map(names);
     let full = from
         .flag("full")
         .then(|| json!({ "type": DISK_PRESSURE, "status": "True" }));
@@ -242,6 +243,7 @@ fn agent(name: &str, from: &mut Fields<'_>) -> Result<Command, Problem> {
     }
     let mut agent = object("agents", "Agent", name, &spec);
     agent["status"] = json!({ "phase": phase, "allocatable": resources, "cluster": cluster });
+    agent["status"]["abilities"] = json!(abilities);
     agent["status"]["conditions"] = full.into_iter().collect();
     Ok(Command::Write {
         resource: "agents",
@@ -314,6 +316,7 @@ fn task(from: &mut Fields<'_>) -> Result<Value, Problem> {
     Ok(json!({
         "framework": from.text("framework").unwrap_or_default(),
         "command": ["true"],
+        "image": from.text("image"),
         "resources": from.resources()?,
         "priority": from.number("priority", 0)?,
         "bid": from.text("bid").map(number::<f64>).transpose()?,

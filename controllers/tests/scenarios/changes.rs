@@ -101,6 +101,7 @@ fn other(field: &str) -> Value {
         "workingDir" => json!("/srv"),
         "user" => json!("nobody"),
         "securityContext" => json!({ "readOnlyRootFilesystem": true }),
+        "hostUsers" => json!(true),
         "network" => json!({ "mode": "Bridge" }),
         "ports" => json!([{ "containerPort": 8080 }]),
         "volumes" => json!([{ "name": "data" }]),

@@ -141,3 +141,24 @@ fn who_runs_keeps_those_away_whom_it_avoids() {
          web Staging n1",
     );
 }
+
+#[test]
+fn a_task_with_an_image_waits_for_an_agent_that_can_run_it() {
+    check(
+        "pool p
+         framework f pool=p
+         agent n1 cpus=8 can=Users
+         task boxed framework=f cpus=1 image=app
+         task plain framework=f cpus=1
+         pass 1000
+         show tasks
+         show why
+         agent n1 cpus=8 can=Images
+         show tasks",
+        "boxed Pending -
+         plain Staging n1
+         boxed: the only agent cannot take it now: cannot run images
+         boxed Staging n1
+         plain Staging n1",
+    );
+}

@@ -89,6 +89,9 @@ pub struct TaskSpec {
     /// What the processes may do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<Box<Security>>,
+    /// False: the users of the task's images are none of the machine's, not even root. Default true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_users: Option<bool>,
     /// Where the processes have their network. Default: the machine's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Network>,

@@ -111,6 +111,7 @@ pub const CHANGES: &[Change] = &[
     shape("workingDir"),
     shape("user"),
     shape("securityContext"),
+    shape("hostUsers"),
     shape("network"),
     shape("ports"),
     shape("volumes"),

@@ -84,6 +84,7 @@ fn surroundings(spec: &TaskSpec, hash: &mut Fnv) {
     field("workingDir", to_string(&spec.working_dir));
     field("user", to_string(&spec.user));
     field("securityContext", to_string(&spec.security_context));
+    field("hostUsers", to_string(&spec.host_users));
     field("network", to_string(&spec.network));
     field("ports", to_string(&spec.ports));
     field("volumes", to_string(&spec.volumes));

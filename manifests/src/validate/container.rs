@@ -99,6 +99,7 @@ impl Check {
         self.containers(spec, several);
         self.security(&spec.field("securityContext"));
         self.user(spec);
+        self.own_users(spec, several);
         self.ports(spec);
     }
 
@@ -261,6 +262,31 @@ impl Check {
         let name = text.split(':').next().unwrap_or(text);
         if ordinary.value == true && matches!(name, "root" | "0") {
             self.invalid(&ordinary, ROOT);
+        }
+    }
+
+    /// Users of its own are for a task whose processes all run in images, and without the rights of the machine's root.
+    fn own_users(&mut self, spec: &At<'_>, several: bool) {
+        let host_users = spec.field("hostUsers");
+        if host_users.value != false {
+            return;
+        }
+        let lists = ["initContainers", "containers"].map(|name| spec.field(name));
+        let containers: Vec<At<'_>> = lists.iter().flat_map(At::items).collect();
+        let lacks_image = |process: &At<'_>| !is_given(&process.field("image"));
+        if !several && lacks_image(spec) || containers.iter().any(lacks_image) {
+            self.invalid(
+                &host_users,
+                "a user namespace needs an image for every process",
+            );
+        }
+        for process in containers.iter().chain([spec]) {
+            let privileged = process.field("securityContext").field("privileged");
+            if privileged.value == true {
+                let why = "spec.hostUsers is false; leave out one of the two";
+                self.errors
+                    .push(FieldError::forbidden(privileged.path, why));
+            }
         }
     }
 

@@ -51,11 +51,21 @@ pub(crate) fn abilities() -> Abilities {
         mounts: try_to_mount().is_ok(),
         overlay: fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).is_ok(),
         filters: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
+        user_namespaces: has_user_namespaces(),
     });
     Abilities {
         open_files_max: getrlimit(Resource::Nofile).maximum,
         ..*tried
     }
+}
+
+fn has_user_namespaces() -> bool {
+    let most = std::fs::read_to_string("/proc/sys/user/max_user_namespaces");
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
+    let numbers = release.split(|c: char| !c.is_ascii_digit());
+    let version = numbers.take(2).map(|part| part.parse().unwrap_or(0_u32));
+    most.is_ok_and(|most| most.trim() != "0") && version.ge([5, 19])
 }
 
 /// Makes a mount that is part of no file system, and changes it. It is gone on return.

@@ -5,7 +5,7 @@
 )]
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use nix::libc;
 use rustix::thread::UnshareFlags;
@@ -18,6 +18,7 @@ pub(crate) fn leave_namespaces(of: UnshareFlags) -> io::Result<()> {
         | UnshareFlags::NEWIPC
         | UnshareFlags::NEWUTS
         | UnshareFlags::NEWCGROUP
+        | UnshareFlags::NEWUSER
         | UnshareFlags::NEWNET;
     // SAFETY: what is left after the mask does not touch the table of descriptors, whose division between threads
     // is what makes this call dangerous.
@@ -27,7 +28,7 @@ pub(crate) fn leave_namespaces(of: UnshareFlags) -> io::Result<()> {
 
 /// How mounts change.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Change {
+pub(crate) struct Change<'a> {
     /// Attributes to set, `MOUNT_ATTR_*`.
     pub(crate) set: u64,
     /// Attributes to clear.
@@ -36,10 +37,12 @@ pub(crate) struct Change {
     pub(crate) propagation: u64,
     /// True: the mounts below it change too.
     pub(crate) all: bool,
+    /// A user namespace: a file of user N on the disk is shown as one of that namespace's user N.
+    pub(crate) owners: Option<BorrowedFd<'a>>,
 }
 
 /// Changes the mount that this descriptor is the root of, whether it is part of a file system yet or not.
-pub(crate) fn change_mount(mount: impl AsFd, change: Change) -> io::Result<()> {
+pub(crate) fn change_mount(mount: impl AsFd, change: Change<'_>) -> io::Result<()> {
     /// `struct mount_attr`.
     #[repr(C)]
     struct Attributes {
@@ -48,11 +51,12 @@ pub(crate) fn change_mount(mount: impl AsFd, change: Change) -> io::Result<()> {
         propagation: u64,
         user_namespace: u64,
     }
+    let owners = change.owners.map(|namespace| namespace.as_raw_fd());
     let attributes = Attributes {
-        set: change.set,
+        set: change.set | owners.map_or(0, |_| MOUNT_ATTR_IDMAP),
         clear: change.clear,
         propagation: change.propagation,
-        user_namespace: 0,
+        user_namespace: owners.map_or(0, |number| number.unsigned_abs().into()),
     };
     let all = if change.all { AT_RECURSIVE } else { 0 };
     // SAFETY: the path and the structure outlive the call, and the size is the structure's.
@@ -71,6 +75,7 @@ pub(crate) fn change_mount(mount: impl AsFd, change: Change) -> io::Result<()> {
 
 /// Missing in some C libraries' headers.
 const AT_RECURSIVE: libc::c_int = 0x8000;
+const MOUNT_ATTR_IDMAP: u64 = 0x10_0000;
 
 /// Has every later system call of this thread judged by a program.
 pub(crate) fn filter_calls(program: &[Instruction]) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Control groups: which there are, one for each run, and their end.
 
-use std::fs;
-use std::io::{self, ErrorKind};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -192,9 +192,15 @@ fn ensure_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Moves this process into a group.
+/// Moves this process, which has one thread, into a group.
+///
+/// The first generation can move the calling thread alone. To move a whole process, the kernel holds up every fork and
+/// exit of the machine, and waits milliseconds for all processors.
 pub(crate) fn join(group: &Path) -> io::Result<()> {
-    fs::write(group.join("cgroup.procs"), "0")
+    match File::options().write(true).open(group.join("tasks")) {
+        Err(e) if e.kind() == ErrorKind::NotFound => fs::write(group.join("cgroup.procs"), "0"),
+        threads => threads?.write_all(b"0"),
+    }
 }
 
 /// Every process of a group.

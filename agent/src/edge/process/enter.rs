@@ -13,6 +13,7 @@ use rustix::stdio;
 use rustix::termios::isatty;
 use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
 
+use super::steps::Users;
 use super::{cgroup, first, launch, plain, program, steps};
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::fork::{Alone, Parent};
@@ -98,7 +99,13 @@ impl Visit {
         if !procs::is_alive(number, ticks)? {
             return Err(gone());
         }
-        let spaces = SPACES.iter().filter(|(name, _)| is_apart(number, name));
+        // The run's own users are joined last, by a step of the plan: the steps before it take the machine's root.
+        let has_users = self.plan.steps.contains(&Step::Users);
+        let users = has_users.then(|| Users::of(number)).transpose()?;
+        let spaces = SPACES
+            .iter()
+            .filter(|(name, _)| !has_users || *name != "user");
+        let spaces = spaces.filter(|(name, _)| is_apart(number, name));
         let spaces = spaces.fold(ThreadNameSpaceType::empty(), |all, one| all | one.1);
         if is_apart(number, "pid") {
             move_into_thread_name_spaces(host.as_fd(), ThreadNameSpaceType::PROCESS_ID)?;
@@ -110,7 +117,7 @@ impl Visit {
         drop(signals);
         let join = || {
             parent.bind()?;
-            self.join(host.as_fd(), spaces)?;
+            self.join(host.as_fd(), spaces, users.as_ref())?;
             launch::bind_again(&parent)
         };
         let (code, message) = match join() {
@@ -122,7 +129,12 @@ impl Visit {
     }
 
     /// Makes this process one like its host.
-    fn join(&self, host: BorrowedFd<'_>, spaces: ThreadNameSpaceType) -> io::Result<()> {
+    fn join(
+        &self,
+        host: BorrowedFd<'_>,
+        spaces: ThreadNameSpaceType,
+        users: Option<&Users>,
+    ) -> io::Result<()> {
         // Their paths are the machine's, so the groups come first.
         for step in &self.plan.steps {
             if let Step::Cgroup { path } = step {
@@ -137,7 +149,7 @@ impl Visit {
             steps::own_nothing()?;
         }
         chdir(&self.plan.working_dir)?;
-        launch::take(&self.plan, Step::is_of_process)?;
+        launch::take(&self.plan, users, Step::is_of_process)?;
         if isatty(stdio::stdin()) {
             // Its shell can then stop and resume what it runs.
             ioctl_tiocsctty(stdio::stdin())?;

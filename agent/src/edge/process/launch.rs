@@ -12,6 +12,7 @@ use rustix::process::{DumpableBehavior, Pid, chdir, set_dumpable_behavior};
 use rustix::stdio;
 use rustix::thread::disable_transparent_huge_pages;
 
+use super::steps::Users;
 use super::{first, program, steps};
 use crate::edge::kernel::fork::{Alone, Parent};
 use crate::task::Step;
@@ -25,6 +26,8 @@ pub(super) struct Stage {
     pub(super) alone: Alone,
     /// Its supervisor.
     pub(super) parent: Rc<Parent>,
+    /// The run's own users, if it has such.
+    pub(super) users: Option<Rc<Users>>,
     /// The pipe that it reads, if there is such a file.
     pub(super) input: PathBuf,
     /// Its standard output and error.
@@ -65,7 +68,11 @@ impl Stage {
         // huge pages refuses, which does no harm.
         disable_transparent_huge_pages(false).ok();
         if self.plan.own_pids {
-            take(&self.plan, |step| !step.is_of_process())?;
+            let users = self.users.as_deref();
+            take(&self.plan, users, |step| !step.is_of_process())?;
+            if users.is_some() {
+                bind_again(&self.parent)?;
+            }
             steps::own_nothing()?;
             hide()?;
             let (mut turn, retired) = io::pipe()?;
@@ -79,7 +86,7 @@ impl Stage {
             // closed the pipe.
             drop(retired);
             io::copy(&mut turn, &mut io::sink())?;
-            take(&self.plan, Step::is_of_process)?;
+            take(&self.plan, users, Step::is_of_process)?;
         } else {
             return self.confine_here().map(|()| None);
         }
@@ -131,14 +138,17 @@ pub(super) fn hide() -> io::Result<()> {
 }
 
 /// Takes those steps of a plan that `fit`, in order.
-pub(super) fn take(plan: &Plan, fit: impl Fn(&Step) -> bool) -> io::Result<()> {
-    take_all(plan.steps.iter().filter(|step| fit(step)))
+pub(super) fn take(
+    plan: &Plan,
+    users: Option<&Users>,
+    fit: impl Fn(&Step) -> bool,
+) -> io::Result<()> {
+    let mut fitting = plan.steps.iter().filter(|step| fit(step));
+    fitting.try_for_each(|step| steps::take(step, users))
 }
 
-fn take_all<'a>(steps: impl IntoIterator<Item = &'a Step>) -> io::Result<()> {
-    steps.into_iter().try_for_each(|step| {
-        steps::take(step).map_err(|e| io::Error::new(e.kind(), format!("{step}: {e}")))
-    })
+fn take_all(all: &[Step]) -> io::Result<()> {
+    all.iter().try_for_each(|step| steps::take(step, None))
 }
 
 /// The kernel forgets whose death ends this process when its user changes. A filter of system calls that is

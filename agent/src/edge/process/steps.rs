@@ -4,6 +4,7 @@ mod devices;
 mod identity;
 mod place;
 mod root;
+mod users;
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -25,9 +26,14 @@ use crate::task::{Limited, Namespace, Step};
 
 pub(super) use self::devices::own_nothing;
 pub(super) use self::identity::{home, retire};
+pub(super) use self::users::Users;
 
-/// Takes a step in this process. A command that it becomes inherits the effect.
-pub(super) fn take(step: &Step) -> io::Result<()> {
+/// Takes a step in this process. A command that it becomes inherits the effect. `users`: those of the run, if it has its own.
+pub(super) fn take(step: &Step, users: Option<&Users>) -> io::Result<()> {
+    perform(step, users).map_err(|e| io::Error::new(e.kind(), format!("{step}: {e}")))
+}
+
+fn perform(step: &Step, users: Option<&Users>) -> io::Result<()> {
     match step {
         Step::Session => setsid().map(|_id| ())?,
         Step::Cgroup { path } => cgroup::join(path)?,
@@ -54,7 +60,8 @@ pub(super) fn take(step: &Step) -> io::Result<()> {
             raw::leave_namespaces(UnshareFlags::NEWUTS)?;
             sethostname(name.as_bytes())?;
         }
-        Step::Root(tree) => root::enter(tree)?,
+        Step::Root(tree) => root::enter(tree, users)?,
+        Step::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
         Step::Identity(identity) => identity::assume(identity)?,
         Step::NoNewPrivileges => set_no_new_privs(true)?,
         Step::SystemCalls { profile } => raw::filter_calls(&profile.program())?,
@@ -78,7 +85,7 @@ pub(super) fn share(plans: &mut [Plan]) -> io::Result<()> {
     };
     let common: Vec<Step> = first.steps.iter().filter(is_common).cloned().collect();
     for step in &common {
-        take(step).map_err(|e| io::Error::new(e.kind(), format!("{step}: {e}")))?;
+        take(step, None)?;
     }
     for plan in plans {
         plan.steps.retain(|step| !common.contains(step));

@@ -17,6 +17,7 @@ use self::hooks::Guest;
 use super::fate::Fate;
 use super::launch::Stage;
 use super::member::{Ending, Hook, Member, Process};
+use super::steps::Users;
 use super::supervise::complain;
 use super::{kill, plain, steps};
 use crate::edge::files::output::pump::Pump;
@@ -26,7 +27,7 @@ use crate::edge::kernel::clock;
 use crate::edge::kernel::fork::{Alone, Parent};
 use crate::edge::kernel::procs::{self, Stat};
 use crate::edge::kernel::signals::{Call, Signals};
-use crate::task::{Crew, Order, RunSpec, Started};
+use crate::task::{Crew, Order, RunSpec, Started, Step};
 
 /// A machine or a service that is shut down tells all of its processes to stop: this one, and as a
 /// rule the command. After this time the command is told by its supervisor.
@@ -39,6 +40,7 @@ pub(super) struct Team<'a> {
     spec: &'a RunSpec,
     alone: Alone,
     me: Rc<Parent>,
+    users: Option<Rc<Users>>,
     signals: Signals,
     pub(super) pump: Pump,
     pub(super) crew: Crew,
@@ -102,6 +104,11 @@ impl<'a> Team<'a> {
             let outputs = Pieces::of_process(&spec.sandbox, dir.path(), &plan.name);
             pump.open(outputs, spec.kept)?;
         }
+        // Before this process leaves the machine's network, in which runs tell each other their ranges of users.
+        let has_users = plans.iter().any(|plan| plan.steps.contains(&Step::Users));
+        let users = has_users.then(|| Users::new(alone)).transpose();
+        let users =
+            users.map_err(|e| io::Error::new(e.kind(), format!("a user namespace: {e}")))?;
         steps::share(&mut plans)?;
         let crew = Crew::new(&plans, spec.grace_ms);
         Ok(Self {
@@ -109,6 +116,7 @@ impl<'a> Team<'a> {
             spec,
             alone,
             me: Rc::new(Parent::me()?),
+            users: users.map(Rc::new),
             signals,
             pump,
             crew,
@@ -186,6 +194,7 @@ impl<'a> Team<'a> {
                 plan: member.plan.clone(),
                 alone: self.alone,
                 parent: Rc::clone(&self.me),
+                users: self.users.clone(),
                 outputs,
                 failure: speaker,
                 teller,

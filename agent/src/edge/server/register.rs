@@ -8,6 +8,7 @@ use manifests::resources::{ResourceList, Resources};
 use serde_json::{Map, Value, json};
 
 use super::farewell;
+use crate::edge::kernel::machine;
 
 /// The facts about its machine that the agent puts into its object.
 #[derive(Clone, Debug)]
@@ -85,6 +86,7 @@ fn status(present: &Agent, facts: &Facts) -> Value {
         "version": env!("CARGO_PKG_VERSION"),
         "bootId": facts.boot_id,
         "notEnforced": not_enforced,
+        "abilities": machine::abilities().told(),
     })
 }
 

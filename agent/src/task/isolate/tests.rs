@@ -21,6 +21,7 @@ const CAN: Abilities = Abilities {
     mounts: true,
     overlay: true,
     filters: true,
+    user_namespaces: true,
 };
 
 fn strings(words: &[&str]) -> Vec<String> {

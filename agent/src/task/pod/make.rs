@@ -42,6 +42,7 @@ impl Pod {
                 .as_deref()
                 .cloned()
                 .unwrap_or_default(),
+            own_users: spec.host_users == Some(false),
             pull_secrets: secrets.map(|secret| secret.name.clone()).collect(),
             run_max_ms: spec.max_run_time.map(|span| span.ms()),
         })

@@ -27,7 +27,7 @@ pub(super) const EMPTIED: [&str; 12] = [
 ];
 
 /// Fields that may be absent, and are written as a whole.
-pub(super) const ABSENT: [&str; 22] = [
+pub(super) const ABSENT: [&str; 23] = [
     "bid",
     "expectedDuration",
     "revocable",
@@ -42,6 +42,7 @@ pub(super) const ABSENT: [&str; 22] = [
     "args",
     "workingDir",
     "user",
+    "hostUsers",
     "network",
     "ports",
     "volumes",

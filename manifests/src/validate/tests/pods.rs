@@ -245,6 +245,14 @@ fn ports_users_and_checks_make_sense_together() {
             json!({"readinessProbe": {"httpGet": {"port": 80, "host": "example.org"}}}),
             "spec.readinessProbe.httpGet.host: Invalid value: \"example.org\": a check asks its own task",
         ),
+        (
+            json!({"hostUsers": false, "initContainers": [{"name": "i", "command": ["true"]}]}),
+            "spec.hostUsers: Invalid value: false: a user namespace needs an image",
+        ),
+        (
+            json!({"hostUsers": false, "image": "app", "securityContext": {"privileged": true}}),
+            "spec.securityContext.privileged: Forbidden",
+        ),
         (json!({"user": "a:b:c"}), "spec.user: Invalid"),
         (
             json!({"user": "a", "securityContext": {"runAsUser": 7}}),

@@ -84,19 +84,31 @@ fn hand_over(account: &Account, sandbox: Option<&Path>) -> io::Result<()> {
     if account.user == 0 {
         return Ok(());
     }
-    let user = Some(Uid::from_raw(account.user));
-    // Programs open `/dev/stdout` by its name.
-    for output in [stdio::stdin(), stdio::stdout(), stdio::stderr()] {
-        if is_pipe(output) {
-            fchown(output, user, None)?;
-        }
-    }
+    give_pipes(account.user, None)?;
     if let Some(sandbox) = sandbox {
-        chown(sandbox, user, None)?;
+        chown(sandbox, Some(Uid::from_raw(account.user)), None)?;
         // Other processes of the run may be other users. The folders above are closed to everybody else.
         chmod(sandbox, Mode::from_raw_mode(0o1777))?;
     }
     Ok(())
+}
+
+/// Programs open `/dev/stdout` by its name, which takes the right to it.
+pub(super) fn give_pipes(user: u32, group: Option<u32>) -> io::Result<()> {
+    let (user, group) = (Some(Uid::from_raw(user)), group.map(Gid::from_raw));
+    let all = [stdio::stdin(), stdio::stdout(), stdio::stderr()];
+    let mut pipes = all.into_iter().filter(|file| is_pipe(*file));
+    Ok(pipes.try_for_each(|pipe| fchown(pipe, user, group))?)
+}
+
+/// Makes this process root of the user namespace that it has joined.
+pub(super) fn become_root() -> io::Result<()> {
+    become_user(&Account {
+        user: 0,
+        group: 0,
+        groups: vec![],
+        home: None,
+    })
 }
 
 fn is_pipe(file: BorrowedFd<'_>) -> bool {

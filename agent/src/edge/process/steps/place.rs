@@ -15,6 +15,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, mount, move_mount, open_tree};
 
+use super::users::Users;
 use crate::edge::kernel::raw::{self, Change};
 use crate::task::tree::Bind;
 
@@ -106,8 +107,8 @@ pub(super) fn onto(opened: &OwnedFd, place: &OwnedFd) -> io::Result<()> {
 }
 
 /// A copy of a file or folder of the machine, with everything mounted below it, that can be mounted elsewhere.
-/// None if it may be missing and is.
-pub(super) fn open(bind: &Bind) -> io::Result<Option<OwnedFd>> {
+/// None if it may be missing and is. With `users`, its files are shown as theirs.
+pub(super) fn open(bind: &Bind, users: Option<&Users>) -> io::Result<Option<OwnedFd>> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let top = match rustix::fs::open(&bind.path, flags, Mode::empty()) {
         Err(Errno::NOENT) if bind.optional => return Ok(None),
@@ -130,12 +131,35 @@ pub(super) fn open(bind: &Bind) -> io::Result<Option<OwnedFd>> {
         clear: 0,
         propagation: if bind.follows { 0 } else { PRIVATE },
         all: true,
+        owners: None,
     };
-    copy(&inner, change).map(Some)
+    let opened = copy(&inner, change)?;
+    match users.map_or(Ok(()), |users| shift(&opened, users)) {
+        // Its files are nobody's then, and those that all may read can be read.
+        Err(e) if e.kind() == ErrorKind::Unsupported && bind.read_only => {}
+        shifted => shifted?,
+    }
+    Ok(Some(opened))
+}
+
+/// Shows the files of a copy that is not mounted yet as those of these users.
+pub(super) fn shift(copy: &OwnedFd, users: &Users) -> io::Result<()> {
+    let change = Change {
+        all: true,
+        owners: Some(users.namespace()),
+        ..Change::default()
+    };
+    raw::change_mount(copy, change).map_err(|e| {
+        if e.kind() != ErrorKind::InvalidInput {
+            return e;
+        }
+        let why = "hostUsers is false, and this kernel cannot shift the owners of files on that file system";
+        io::Error::new(ErrorKind::Unsupported, why)
+    })
 }
 
 /// A copy of what is there, changed.
-pub(super) fn copy(of: &OwnedFd, change: Change) -> io::Result<OwnedFd> {
+pub(super) fn copy(of: &OwnedFd, change: Change<'_>) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_EMPTY_PATH

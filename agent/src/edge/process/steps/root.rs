@@ -18,6 +18,7 @@ use rustix::thread::UnshareFlags;
 
 use super::devices;
 use super::place::{self, Kind, Place, READ_ONLY, copy, kind, link, onto};
+use super::users::Users;
 use crate::edge::files::tree;
 use crate::edge::kernel::raw::{self, Change};
 use crate::task::tree::{Base, Bind, Mount, Source, Tree};
@@ -26,22 +27,29 @@ use crate::task::tree::{Base, Bind, Mount, Source, Tree};
 const OPTIONS_MAX: usize = 4_095;
 
 /// Builds the tree in a mount namespace of its own and moves this process there.
-pub(super) fn enter(tree: &Tree) -> io::Result<()> {
+pub(super) fn enter(tree: &Tree, users: Option<&Users>) -> io::Result<()> {
     raw::leave_namespaces(UnshareFlags::NEWNS)?;
     // Nothing that is mounted here reaches the machine.
     let inward = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
     mount_change("/", inward)?;
     let mask = umask(Mode::empty());
-    let built = build(tree);
+    let built = build(tree, users);
     umask(mask);
     built
 }
 
-fn build(tree: &Tree) -> io::Result<()> {
+fn build(tree: &Tree, users: Option<&Users>) -> io::Result<()> {
     // The sources are opened before anything covers them.
-    let opened: io::Result<Vec<Option<OwnedFd>>> = tree.mounts.iter().map(open).collect();
-    let opened = opened?;
-    let mut place = bottom(&tree.base)?;
+    let opened = tree.mounts.iter().map(|mount| open(mount, users));
+    let opened: Vec<Option<OwnedFd>> = opened.collect::<io::Result<_>>()?;
+    match users {
+        Some(own) => own.in_their_name(|| furnish(tree, &opened, users)),
+        None => furnish(tree, &opened, None),
+    }
+}
+
+fn furnish(tree: &Tree, opened: &[Option<OwnedFd>], users: Option<&Users>) -> io::Result<()> {
+    let mut place = bottom(&tree.base, users)?;
     let freeze = |all| Change {
         set: READ_ONLY,
         all,
@@ -50,7 +58,7 @@ fn build(tree: &Tree) -> io::Result<()> {
     if tree.read_only && !tree.has_layers() {
         raw::change_mount(&place.root, freeze(true))?;
     }
-    for (mount, opened) in tree.mounts.iter().zip(&opened) {
+    for (mount, opened) in tree.mounts.iter().zip(opened) {
         put(&place, mount, opened.as_ref()).map_err(|e| name(&mount.at, &e))?;
         if let Some(own) = &mut place.own {
             own.push(mount.at.clone());
@@ -73,15 +81,15 @@ fn name(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-fn open(mount: &Mount) -> io::Result<Option<OwnedFd>> {
+fn open(mount: &Mount, users: Option<&Users>) -> io::Result<Option<OwnedFd>> {
     let Source::Bind(bind) = &mount.source else {
         return Ok(None);
     };
-    place::open(bind).map_err(|e| name(&bind.path.join(&bind.inner), &e))
+    place::open(bind, users).map_err(|e| name(&bind.path.join(&bind.inner), &e))
 }
 
 /// Opens the root that everything else is mounted on.
-fn bottom(base: &Base) -> io::Result<Place> {
+fn bottom(base: &Base, users: Option<&Users>) -> io::Result<Place> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let open = |path: &Path| rustix::fs::open(path, flags, Mode::empty());
     let Base::Layers { layers, changes } = base else {
@@ -96,7 +104,7 @@ fn bottom(base: &Base) -> io::Result<Place> {
     // process does not learn where its files lie.
     let lower: io::Result<Vec<OwnedFd>> = lower
         .iter()
-        .map(|layer| open(layer).map_err(|e| name(layer, &e.into())))
+        .map(|layer| shown(open(layer), users).map_err(|e| name(layer, &e)))
         .collect();
     let lower = lower?;
     let links: Vec<String> = lower.iter().map(link).collect();
@@ -128,6 +136,17 @@ fn bottom(base: &Base) -> io::Result<Place> {
     }
     let root = open(&root)?;
     Ok(Place { root, own: None })
+}
+
+/// A layer as the run's users see it. Kernels before 6.15 take only layers that are mounted somewhere.
+fn shown(layer: rustix::io::Result<OwnedFd>, users: Option<&Users>) -> io::Result<OwnedFd> {
+    let layer = layer?;
+    let Some(users) = users else {
+        return Ok(layer);
+    };
+    let shifted = copy(&layer, Change::default())?;
+    place::shift(&shifted, users)?;
+    onto(&shifted, &layer).map(|()| shifted)
 }
 
 /// The folders `upper`, `work`, `root` and `empty`, without anything of an earlier start.
@@ -186,7 +205,7 @@ fn hide(place: &Place, at: &Path) -> io::Result<()> {
         devices: true,
         ..Bind::of(Path::new("/dev/null"))
     };
-    let nothing = place::open(&nothing)?;
+    let nothing = place::open(&nothing, None)?;
     nothing.map_or(Ok(()), |nothing| onto(&nothing, &found))
 }
 
@@ -212,7 +231,7 @@ fn show_groups(place: &Place, at: &Path, groups: &[PathBuf]) -> io::Result<()> {
             read_only: true,
             ..Bind::of(group)
         };
-        place::open(&bind)?.map_or(Ok(()), |opened| place.attach(at, &opened))
+        place::open(&bind, None)?.map_or(Ok(()), |opened| place.attach(at, &opened))
     };
     if let Some(unified) = groups
         .iter()

@@ -1,0 +1,175 @@
+//! What not every machine can do for a task. Agents tell what they can, and tasks are placed accordingly.
+
+use std::fmt;
+
+use k8s_openapi::api::core::v1::{Container, SeccompProfile};
+
+use super::task::TaskSpec;
+
+/// Something that a task may need of its agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ability {
+    /// Runs images.
+    Images,
+    /// Gives a task volumes, a read-only root, or a network of its own.
+    Mounts,
+    /// Starts commands as another user.
+    Users,
+    /// Filters system calls.
+    Seccomp,
+    /// Gives a task users of its own.
+    UserNamespaces,
+}
+
+impl Ability {
+    const ALL: [Self; 5] = [
+        Self::Images,
+        Self::Mounts,
+        Self::Users,
+        Self::Seccomp,
+        Self::UserNamespaces,
+    ];
+
+    /// As `status.abilities` of an Agent has it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Images => "Images",
+            Self::Mounts => "Mounts",
+            Self::Users => "Users",
+            Self::Seccomp => "Seccomp",
+            Self::UserNamespaces => "UserNamespaces",
+        }
+    }
+}
+
+/// What follows "cannot" in a sentence about an agent.
+impl fmt::Display for Ability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Images => "run images",
+            Self::Mounts => "give a task mounts or a network of its own",
+            Self::Users => "start commands as another user",
+            Self::Seccomp => "filter system calls",
+            Self::UserNamespaces => "give a task a user namespace",
+        })
+    }
+}
+
+/// A set of abilities.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AbilitySet(u8);
+
+impl FromIterator<Ability> for AbilitySet {
+    fn from_iter<I: IntoIterator<Item = Ability>>(all: I) -> Self {
+        Self(all.into_iter().fold(0, |set, one| set | 1 << one as u8))
+    }
+}
+
+impl AbilitySet {
+    /// What an agent can do that tells these names. An agent of an earlier release tells none: it is given everything
+    /// that it may know of, and fails what it cannot do.
+    #[must_use]
+    pub fn told(names: Option<&[String]>) -> Self {
+        let can = |one: &Ability| match names {
+            Some(names) => names.iter().any(|name| name == one.name()),
+            None => *one != Ability::UserNamespaces,
+        };
+        Ability::ALL.into_iter().filter(can).collect()
+    }
+
+    /// What the task needs.
+    #[must_use]
+    pub fn needed(spec: &TaskSpec) -> Self {
+        let whole = spec.security_context.as_deref();
+        let network = spec.network.as_ref();
+        let own = needs([
+            spec.image.is_some(),
+            !spec.volume_mounts.is_empty()
+                || whole.is_some_and(|of| of.read_only_root_filesystem == Some(true))
+                || network.is_some_and(|own| !matches!(own.mode.as_str(), "" | "Host")),
+            spec.user.is_some() || whole.is_some_and(|of| of.run_as_user.is_some()),
+            is_filter(whole.and_then(|of| of.seccomp_profile.as_ref())),
+            spec.host_users == Some(false),
+        ]);
+        let containers = spec.init_containers.iter().chain(&spec.containers);
+        own.chain(containers.flat_map(of_container)).collect()
+    }
+
+    /// The first ability of this set that `can` has not.
+    #[must_use]
+    pub fn beyond(self, can: Self) -> Option<Ability> {
+        let lacking = self.0 & !can.0;
+        let mut all = Ability::ALL.into_iter();
+        all.find(|one| lacking & 1 << *one as u8 != 0)
+    }
+}
+
+fn of_container(container: &Container) -> impl Iterator<Item = Ability> + use<> {
+    let own = container.security_context.as_ref();
+    needs([
+        container.image.is_some(),
+        container.volume_mounts.iter().flatten().next().is_some()
+            || own.is_some_and(|of| of.read_only_root_filesystem == Some(true)),
+        own.is_some_and(|of| of.run_as_user.is_some()),
+        is_filter(own.and_then(|of| of.seccomp_profile.as_ref())),
+        false,
+    ])
+}
+
+/// `wanted` is in the order of [`Ability::ALL`].
+fn needs(wanted: [bool; 5]) -> impl Iterator<Item = Ability> {
+    let all = Ability::ALL.into_iter().zip(wanted);
+    all.filter_map(|(one, is_wanted)| is_wanted.then_some(one))
+}
+
+fn is_filter(profile: Option<&SeccompProfile>) -> bool {
+    profile.is_some_and(|profile| profile.type_ != "Unconfined")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_task_needs_what_it_asks_for() {
+        let filtered = json!({"seccompProfile": {"type": "RuntimeDefault"}});
+        for (spec, expected) in [
+            (
+                json!({"command": ["true"], "network": {"mode": "Host"}}),
+                None,
+            ),
+            (json!({"image": "app"}), Some(Ability::Images)),
+            (
+                json!({"initContainers": [{"name": "i", "image": "app"}]}),
+                Some(Ability::Images),
+            ),
+            (
+                json!({"network": {"mode": "Bridge"}}),
+                Some(Ability::Mounts),
+            ),
+            (json!({"user": "web"}), Some(Ability::Users)),
+            (json!({"securityContext": filtered}), Some(Ability::Seccomp)),
+        ] {
+            let needed = AbilitySet::needed(&serde_json::from_value(spec.clone()).unwrap());
+            assert_eq!(
+                needed.beyond(AbilitySet::told(Some(&[]))),
+                expected,
+                "{spec}"
+            );
+            assert_eq!(needed.beyond(AbilitySet::told(None)), None, "{spec}");
+        }
+    }
+
+    #[test]
+    fn an_agent_that_does_not_know_user_namespaces_is_given_none() {
+        let spec = serde_json::from_value(json!({"image": "app", "hostUsers": false}));
+        let needed = AbilitySet::needed(&spec.unwrap());
+        let lacking = needed.beyond(AbilitySet::told(None));
+        assert_eq!(lacking, Some(Ability::UserNamespaces));
+        let names = ["Images", "UserNamespaces", "Later"].map(str::to_owned);
+        assert_eq!(needed.beyond(AbilitySet::told(Some(&names))), None);
+    }
+}
