@@ -222,8 +222,9 @@ impl Ledger {
         self.crowd.consult(world, shape, look)
     }
 
-    /// Somebody who wants company, or none, may have a place by now. Where is not said: those look at all agents.
-    fn stir(&mut self, agent: &Name) {
+    /// Somebody may have a place on the agent by now, though it has no more room. Those who want company, or none, look
+    /// at all agents then.
+    pub(crate) fn stir(&mut self, agent: &Name) {
         let last = self.account(agent).noted;
         let noted = self.journal.note(agent, last);
         if let Some(account) = self.accounts.get_mut(agent) {

@@ -133,8 +133,13 @@ impl Allocator {
         let before = std::mem::replace(&mut entry.charged, due.clone());
         let (place, payer) = (entry.place.clone(), Payer::Offer(key.clone()));
         let freed = self.freed || !due.contains(&before);
-        self.release(&place, &payer, &before);
-        self.charge(&place, &payer, due);
+        // Most offers are charged once and released once, each time whole.
+        if !before.is_zero() {
+            self.release(&place, &payer, &before);
+        }
+        if !due.is_zero() {
+            self.charge(&place, &payer, due);
+        }
         self.freed = freed;
     }
 }

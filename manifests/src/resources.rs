@@ -11,7 +11,7 @@ mod ranges;
 mod ratio;
 
 pub use bytes::doubt;
-pub use exact::{Imbalance, Resources, Short, amount_text};
+pub use exact::{Imbalance, Resources, Short, amount_text, position};
 pub use list::{Amount, Problem, ResourceList};
 pub use quantity::{Milli, QuantityError};
 pub use ranges::{RangeError, Ranges};

@@ -57,10 +57,23 @@ impl Shares {
                 let limit = Milli::new(*limit).unwrap_or_default();
                 let room = limit.wide().saturating_sub(node.subtree.get(resource));
                 let least = clipped.get(resource).min(milli(room));
-                clipped.set(resource.clone(), least);
+                clipped.set(resource, least);
             }
         }
         clipped
+    }
+
+    /// How much of one resource the pool may take out of `free`, which is all there is: within its limits, and beside what
+    /// is kept for others.
+    #[must_use]
+    pub fn headroom(&self, pool: &str, resource: &str, free: Milli) -> Milli {
+        let spare = free.wide().saturating_sub(self.kept_from(pool, resource));
+        let rooms = self.upwards(pool).filter_map(|node| {
+            let limit = Milli::new(*node.pool.as_ref()?.limits.get(resource)?);
+            let limit = limit.unwrap_or_default().wide();
+            Some(limit.saturating_sub(node.subtree.get(resource)))
+        });
+        milli(rooms.fold(spare, u128::min))
     }
 
     /// Whether the pool, or one above it, has less than it was promised, of everything that it was promised, and a smaller

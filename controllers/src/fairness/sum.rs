@@ -1,7 +1,7 @@
 //! `Sum`: amounts by resource that are added and taken back exactly, however many there are. `Resources` stop at the
 //! largest amount that an object may name, and what was added beyond it could not be taken back.
 
-use manifests::resources::{Milli, Resources};
+use manifests::resources::{Milli, Resources, position};
 
 use crate::model::Name;
 
@@ -96,7 +96,7 @@ impl Sum {
     }
 
     fn find(&self, resource: &str) -> Result<usize, usize> {
-        self.0.binary_search_by(|(name, _)| (**name).cmp(resource))
+        position(&self.0, resource)
     }
 }
 

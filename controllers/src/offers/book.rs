@@ -20,7 +20,6 @@ pub struct Book {
     entries: BTreeMap<Key, Entry>,
     launched: BTreeMap<String, Key>,
     early: BTreeMap<String, Key>,
-    places: BTreeMap<Place, BTreeSet<Key>>,
     agents: BTreeMap<Name, BTreeSet<Key>>,
     frameworks: BTreeMap<Key, BTreeSet<Key>>,
     /// When each of those ends that stand.
@@ -68,10 +67,7 @@ impl Book {
 
     /// Enters an offer.
     pub fn insert(&mut self, entry: Entry) {
-        let (place, agent) = (entry.place.clone(), entry.place.agent.clone());
-        let same_place = self.places.entry(place).or_default();
-        same_place.insert(entry.key.clone());
-        let same_agent = self.agents.entry(agent).or_default();
+        let same_agent = self.agents.entry(entry.place.agent.clone()).or_default();
         same_agent.insert(entry.key.clone());
         let same_framework = self.frameworks.entry(entry.place.framework.clone());
         same_framework.or_default().insert(entry.key.clone());
@@ -118,7 +114,6 @@ impl Book {
     pub fn remove(&mut self, key: &Key) -> Option<Entry> {
         self.close(key)?;
         let entry = self.entries.remove(key)?;
-        unlink(&mut self.places, &entry.place, key);
         unlink(&mut self.agents, &entry.place.agent, key);
         unlink(&mut self.frameworks, &entry.place.framework, key);
         for uid in entry.early.keys() {
@@ -180,15 +175,15 @@ impl Book {
     /// A task is seen bound that no accepted offer is known to have launched: it is presumed to
     /// come from a standing offer of the same framework, pool, agent and source. Returns that offer.
     pub fn presume(&mut self, place: &Place, uid: &str, resources: &Resources) -> Option<Key> {
-        let own = self.places.get(place).into_iter().flatten();
-        let shared = self.on(&place.agent).filter(|entry| {
-            entry.shared_with.contains(&place.framework) && entry.place.source == place.source
-        });
-        let standing = own.filter_map(|key| self.entries.get(key)).chain(shared);
+        let is_source = |entry: &&Entry| {
+            let is_shared = entry.shared_with.contains(&place.framework);
+            entry.place == *place || is_shared && entry.place.source == place.source
+        };
         let fits = |entry: &&Entry| {
             entry.ours && entry.may_be_accepted() && entry.charged.contains(resources)
         };
-        let offer = { standing }.find(fits)?.key.clone();
+        let offer = self.on(&place.agent).filter(is_source).find(fits)?;
+        let offer = offer.key.clone();
         self.early.insert(uid.to_owned(), offer.clone());
         if let Some(entry) = self.entries.get_mut(&offer) {
             entry.early.insert(uid.to_owned(), resources.clone());
@@ -215,9 +210,8 @@ impl Book {
     /// The offers of a place, whatever the pool: of one of an earlier term it may not be known whether the
     /// pool is its framework's first.
     fn beside(&self, place: &Place) -> BTreeSet<Key> {
-        let same = |entry: &&Entry| {
-            entry.is_for(&place.framework) && entry.place.source == place.source
-        };
+        let same =
+            |entry: &&Entry| entry.is_for(&place.framework) && entry.place.source == place.source;
         let beside = self.on(&place.agent).filter(same);
         beside.map(|entry| entry.key.clone()).collect()
     }

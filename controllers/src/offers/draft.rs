@@ -59,15 +59,16 @@ impl Allocator {
         entry.shared_with = sharers;
         let place = &entry.place;
         let agent = world.agents.get(&place.agent);
-        let attributes = agent.map(|agent| agent.attributes.clone());
         let mut spec = json!({
             "framework": &*place.framework.name,
             "pool": &*entry.pool,
             "agent": &*place.agent,
             "resources": entry.resources.to_list(),
-            "attributes": attributes.unwrap_or_default(),
             "expiresAt": ops::micro_time(entry.expires_ms),
         });
+        if let Some(agent) = agent {
+            spec["attributes"] = json!(agent.attributes);
+        }
         if let Some(reservation) = &place.source {
             spec["reservation"] = reservation.to_string().into();
         }
@@ -77,22 +78,17 @@ impl Allocator {
         if let Some(window) = agent.and_then(|of| Maintenance::next(&of.maintenance, now_ms)) {
             spec["maintenance"] = json!(window);
         }
-        let body = json!({
+        let mut body = json!({
             "apiVersion": API_VERSION,
             "kind": "Offer",
             "metadata": { "namespace": &*key.namespace, "name": &*key.name },
-            "spec": spec,
         });
-        // The second is for people and programs that look at the phase.
-        let open = json!({ "status": { "phase": "Open" } });
-        let operations = vec![
-            ops::create("offers", key, body),
-            ops::patch_status("offers", key, open),
-        ];
+        // `json!` would copy it.
+        body["spec"] = spec;
         Some(Write {
             token: Token::Create(key.clone()),
             lane: Lane::Offer,
-            operations,
+            operations: vec![ops::create("offers", key, body)],
         })
     }
 }

@@ -98,7 +98,11 @@ impl Entry {
     #[must_use]
     pub fn addressee(&self) -> Addressee {
         let framework = self.accepted_by.as_ref().unwrap_or(&self.place.framework);
-        (framework.clone(), self.pool.clone(), self.place.agent.clone())
+        (
+            framework.clone(),
+            self.pool.clone(),
+            self.place.agent.clone(),
+        )
     }
 
     /// True if the framework may accept it.

@@ -48,7 +48,13 @@ impl Guests {
 
     /// The framework may be offered something again, whatever it found before.
     pub(super) fn revive(&mut self, framework: &Key) {
-        self.looked.retain(|(of, _), _| of != framework);
+        let seats = self.looked.range((framework.clone(), Name::from(""))..);
+        let own = seats
+            .map(|(seat, _)| seat)
+            .take_while(|(of, _)| of == framework);
+        for seat in own.cloned().collect::<Vec<_>>() {
+            self.looked.remove(&seat);
+        }
         self.rest_ms = None;
     }
 

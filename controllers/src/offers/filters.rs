@@ -1,7 +1,7 @@
 //! `Filters`: what was declined of late, and until when the like is not offered again (Mesos).
 //! In memory alone: after a change of leader everything may be offered once more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::Resources;
 
@@ -16,8 +16,8 @@ pub struct Filters {
     entries: BTreeMap<Addressee, Vec<(u64, Resources)>>,
     /// Offers that each framework declined one after another, by pool.
     streaks: BTreeMap<(Key, Name), u32>,
-    /// None ends before this. There is one for each agent and framework that declines all, and every step asks.
-    next_ms: Option<u64>,
+    /// When each ends. There is one for each agent and framework that declines all, and every step asks.
+    ends: BTreeSet<(u64, Addressee)>,
 }
 
 /// A framework that has declined so many offers one after another is asked less often: for how long, doubles with each
@@ -49,11 +49,26 @@ impl Filters {
         if resources.is_zero() {
             return;
         }
-        let entries = self.entries.entry(to).or_default();
+        let mut entries = self.take(&to);
         entries.retain(|(until, old)| *until > until_ms || !holds(&resources, old));
         entries.push((until_ms, resources));
-        let next_ms = self.next_ms.unwrap_or(until_ms);
-        self.next_ms = Some(next_ms.min(until_ms));
+        self.put(to, entries);
+    }
+
+    fn take(&mut self, to: &Addressee) -> Vec<(u64, Resources)> {
+        let entries = self.entries.remove(to).unwrap_or_default();
+        for (until, _) in &entries {
+            self.ends.remove(&(*until, to.clone()));
+        }
+        entries
+    }
+
+    fn put(&mut self, to: Addressee, entries: Vec<(u64, Resources)>) {
+        let ends = entries.iter().map(|(until, _)| (*until, to.clone()));
+        self.ends.extend(ends);
+        if !entries.is_empty() {
+            self.entries.insert(to, entries);
+        }
     }
 
     /// True when this was declined.
@@ -82,7 +97,7 @@ impl Filters {
         let own = entries.take_while(|((of, ..), _)| of == framework);
         let own: Vec<Addressee> = own.map(|(to, _)| to.clone()).collect();
         for to in &own {
-            self.entries.remove(to);
+            self.take(to);
         }
         let streaks = self.streaks.range((framework.clone(), nobody())..);
         let own = streaks.take_while(|((of, _), _)| of == framework);
@@ -92,26 +107,21 @@ impl Filters {
         }
     }
 
-    /// Forgets what is over; true when anything was.
-    pub(super) fn expire(&mut self, now_ms: u64) -> bool {
-        if self.next_ms.is_none_or(|next_ms| next_ms > now_ms) {
-            return false;
-        }
-        let mut expired = false;
-        self.entries.retain(|_, entries| {
-            let before = entries.len();
+    /// Forgets what is over; returns whose filters those were.
+    pub(super) fn expire(&mut self, now_ms: u64) -> Vec<Addressee> {
+        let mut expired = Vec::new();
+        while let Some((_, to)) = self.ends.first().filter(|(at, _)| *at <= now_ms).cloned() {
+            let mut entries = self.take(&to);
             entries.retain(|(until, _)| *until > now_ms);
-            expired |= entries.len() < before;
-            !entries.is_empty()
-        });
-        let left = self.entries.values().flatten();
-        self.next_ms = left.map(|(until, _)| *until).min();
+            self.put(to.clone(), entries);
+            expired.push(to);
+        }
         expired
     }
 
-    /// When to look for one that has ended.
+    /// When the next one ends.
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.next_ms
+        self.ends.first().map(|(at, _)| *at)
     }
 }
 
@@ -153,8 +163,8 @@ mod tests {
             );
         }
         assert_eq!(filters.next_ms(), Some(5_000));
-        assert!(!filters.expire(4_999));
-        assert!(filters.expire(5_000));
+        assert_eq!(filters.expire(4_999), []);
+        assert_eq!(filters.expire(5_000), [to("p")]);
         assert_eq!(filters.next_ms(), None);
     }
 

@@ -5,8 +5,9 @@ use std::ops::Bound;
 
 use manifests::resources::{Milli, Ranges, Resources};
 
+use super::Allocator;
 use super::round::{Contender, Round};
-use crate::ledger::{Place, Source, is_within};
+use crate::ledger::{Place, Source, is_within, lineage};
 use crate::model::{Agent, Framework, Name, Terms, plus};
 
 /// While others compete, an offer grows by this part of an agent at a time.
@@ -19,15 +20,33 @@ const PORTS_MIN: u32 = 2;
 const CPUS_MIN_MILLI: i64 = 10;
 const MEM_MIN_BYTES: i64 = 32 << 20;
 
+impl Allocator {
+    /// True if quotas leave the framework nothing useful in this pool, on whichever agent. Without this answer, each such
+    /// framework would look at every agent.
+    pub(super) fn is_barred(&self, framework: &Framework, pool: &str) -> bool {
+        let (free, minimum) = (self.ledger.free(), &framework.appetite.terms.minimum);
+        let is_short = |(name, all): (&str, Milli)| {
+            // Processors without memory run nothing, nor does memory without processors.
+            let least = minimum
+                .get(name)
+                .get()
+                .max(i64::from(name == "cpus" || name == "mem"));
+            least > 0 && least <= all.get() && self.shares.headroom(pool, name, all).get() < least
+        };
+        let has_reserved = |pool| self.ledger.lenders(pool, true).next().is_some();
+        free.scalars().any(is_short) && !lineage(pool).any(has_reserved)
+    }
+}
+
 impl Round<'_> {
     /// Gives the framework the next agent, or slice of one, that it may have. False: there is none.
     pub(super) fn grant(&mut self, to: &Contender, slice: bool) -> bool {
-        let given = self
-            .wanted(&to.framework)
-            .is_none_or(|wanted| !wanted.is_zero())
-            && self.grant_next(to, slice);
+        let is_barred = self.allocator.is_barred(&to.framework, &to.pool);
+        let wanted = self.wanted(&to.framework);
+        let wants = wanted.as_ref().is_none_or(|wanted| !wanted.is_zero());
+        let given = !is_barred && wants && self.grant_next(to, wanted.as_ref(), slice);
         if !given {
-            if to.framework.appetite.terms.total.is_some() {
+            if is_barred || wanted.is_some() {
                 self.allocator.guests.withheld.insert(to.seat());
             }
             self.turn_away(to);
@@ -35,8 +54,7 @@ impl Round<'_> {
         given
     }
 
-    fn grant_next(&mut self, to: &Contender, slice: bool) -> bool {
-        let wanted = self.wanted(&to.framework);
+    fn grant_next(&mut self, to: &Contender, wanted: Option<&Resources>, slice: bool) -> bool {
         let Terms { minimum, total, .. } = &to.framework.appetite.terms;
         let total = total.as_ref();
         let seat = to.seat();
@@ -53,7 +71,7 @@ impl Round<'_> {
                     let Some(mut amount) = self.allowed(to, &place) else {
                         continue;
                     };
-                    if let Some((total, wanted)) = total.zip(wanted.as_ref()) {
+                    if let Some((total, wanted)) = total.zip(wanted) {
                         amount = capped(total, wanted, &amount);
                     }
                     if slice {

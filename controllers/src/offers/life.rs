@@ -254,8 +254,9 @@ impl Allocator {
                 Phase::Accepted(_) | Phase::Withdrawing | Phase::Gone => {}
             }
         }
-        if self.filters.expire(now_ms) {
-            self.guests.revive_all();
+        // Such an agent is news again. Nobody has to look at all the others.
+        for (_, _, agent) in self.filters.expire(now_ms) {
+            self.ledger.stir(&agent);
             self.dirty = true;
         }
         let resting = self.resting.len();

@@ -97,7 +97,8 @@ impl Allocator {
         // What stands was sized for more than there is now, or tells of attributes or maintenance that have changed.
         let told = delta.new.as_ref().map(|a| (&a.attributes, &a.maintenance));
         let outdated = delta.old.as_ref().is_some_and(|before| {
-            !total.contains(&before.allocatable) || told != Some((&before.attributes, &before.maintenance))
+            !total.contains(&before.allocatable)
+                || told != Some((&before.attributes, &before.maintenance))
         });
         self.ledger.resize(&name, total);
         self.reserve(delta);

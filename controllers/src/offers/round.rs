@@ -119,7 +119,11 @@ impl Allocator {
         self.freed = false;
         self.stirred = self.ledger.stamp();
         self.free.clone_from(self.ledger.free());
-        writes.extend(order.iter().filter_map(|key| self.publish(world, key, now_ms)));
+        writes.extend(
+            order
+                .iter()
+                .filter_map(|key| self.publish(world, key, now_ms)),
+        );
         writes
     }
 }

@@ -31,7 +31,8 @@ impl Allocator {
         let later = self.sharers.range(own..).skip(1).take_while(is_neighbour);
         let earlier = self.sharers.range(&own.sibling("")..own);
         let others = later.chain(earlier);
-        let others = others.filter(|other| world.frameworks.get(*other).is_some_and(|of| wants(of)));
+        let others =
+            others.filter(|other| world.frameworks.get(*other).is_some_and(|of| wants(of)));
         others.take(SHARERS_MAX).cloned().collect()
     }
 

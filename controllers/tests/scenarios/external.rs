@@ -231,3 +231,18 @@ fn a_new_weight_deals_the_offers_anew() {
          s on n4: cpus 1 Open",
     );
 }
+
+#[test]
+fn a_pool_at_its_limit_of_processors_is_not_offered_the_memory() {
+    check(
+        "pool a limits=cpus:4
+         framework e pool=a external
+         agent n1 cpus=4 mem=1Gi
+         agent n2 cpus=4 mem=1Gi
+         show offers
+         decline n1 refuse=60
+         show offers",
+        "e on n1: cpus 4, mem 1Gi Open
+         e on n2: cpus 4, mem 1Gi Open",
+    );
+}

@@ -19,12 +19,22 @@ pub struct Resources {
 }
 
 /// The name without a copy of its own, if it is one of the usual.
-fn scalar(name: String) -> Scalar {
+fn scalar(name: impl AsRef<str> + Into<String>) -> Scalar {
     let usual = [CPUS, MEM, DISK, GPUS];
-    match usual.into_iter().find(|usual| *usual == name) {
+    match usual.into_iter().find(|usual| *usual == name.as_ref()) {
         Some(usual) => Cow::Borrowed(usual),
-        None => Cow::Owned(name),
+        None => Cow::Owned(name.into()),
     }
+}
+
+/// Where a name is in a list that is ordered by names, or would be. Such lists are short, and their names too: a call of
+/// the C library for each comparison took a third of the allocator's time.
+///
+/// # Errors
+/// The place at which it would be inserted.
+#[inline]
+pub fn position<N: AsRef<str>, T>(list: &[(N, T)], name: &str) -> Result<usize, usize> {
+    list.binary_search_by(|(known, _)| known.as_ref().bytes().cmp(name.bytes()))
 }
 
 /// A resource of which there is not enough.
@@ -60,7 +70,9 @@ pub enum Imbalance {
 
 impl Resources {
     /// Only these scalars, of zero ports.
-    pub fn new<N: Into<String>>(scalars: impl IntoIterator<Item = (N, Milli)>) -> Self {
+    pub fn new<N: AsRef<str> + Into<String>>(
+        scalars: impl IntoIterator<Item = (N, Milli)>,
+    ) -> Self {
         let mut resources = Self::default();
         for (name, amount) in scalars {
             resources.set(name, amount);
@@ -76,14 +88,13 @@ impl Resources {
     }
 
     /// Sets a scalar.
-    pub fn set(&mut self, name: impl Into<String>, amount: Milli) {
-        self.put(scalar(name.into()), amount);
+    pub fn set(&mut self, name: impl AsRef<str> + Into<String>, amount: Milli) {
+        self.put(scalar(name), amount);
     }
 
     /// Where the scalar is, or would be.
     fn find(&self, name: &str) -> Result<usize, usize> {
-        self.scalars
-            .binary_search_by(|(known, _)| (**known).cmp(name))
+        position(&self.scalars, name)
     }
 
     fn put(&mut self, name: Scalar, amount: Milli) {
