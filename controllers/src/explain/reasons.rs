@@ -140,6 +140,9 @@ fn limited(hit: &LimitHit) -> Explanation {
 /// The explanation, now that every agent has been asked.
 pub(super) fn last(world: &World, allocator: &Allocator, survey: Survey) -> Explanation {
     let (question, fits, mut found) = survey.end();
+    if let Some(why) = outgrown(allocator, &question).filter(|_| fits > 0) {
+        return why;
+    }
     if fits > 0 {
         let (cause, detail) = fitting(allocator, &question);
         found.push(Refused {
@@ -156,6 +159,21 @@ pub(super) fn last(world: &World, allocator: &Allocator, survey: Survey) -> Expl
         why.waits_for = why.waits_for.map(|wait| format!("{wait}{stopped}"));
     }
     why
+}
+
+/// The tasks of a group fit one by one, and together they need more than all agents have.
+fn outgrown(allocator: &Allocator, question: &Question) -> Option<Explanation> {
+    let total = allocator.ledger.total();
+    let mut whole = question.whole.scalars();
+    let (resource, need) = whole.find(|(resource, need)| *need > total.get(resource))?;
+    let text = format!(
+        "the {} tasks of its group need {} {resource} at the same time, and all agents together have {}",
+        question.unit.tasks.len(),
+        amount_text(resource, need),
+        amount_text(resource, total.get(resource)),
+    );
+    let relief = "more agents, or a smaller group".to_owned();
+    Some(simple(Cause::TooLarge, text, Some(relief)))
 }
 
 /// That others' tasks may be stopped for it, where they may.

@@ -64,12 +64,15 @@ fn the_reason_changes_with_the_cluster() {
 fn a_group_says_that_all_of_it_has_to_fit() {
     check(
         "pool p
-         agent n1 cpus=4
+         agent n1 cpus=5
          framework f pool=p
+         task t framework=f cpus=1
+         show shares
          group g framework=f size=5 cpus=1
          pass 2000
          show why",
-        "g-1: the only agent cannot take it now: all 5 tasks of the group have to fit at the same time
+        "f 1
+         g-1: the only agent cannot take it now: all 5 tasks of the group have to fit at the same time
          g-2: the only agent cannot take it now: all 5 tasks of the group have to fit at the same time
          g-3: the only agent cannot take it now: all 5 tasks of the group have to fit at the same time
          g-4: the only agent cannot take it now: all 5 tasks of the group have to fit at the same time
@@ -144,5 +147,19 @@ fn those_who_make_room_are_named() {
          pass 2000
          show why",
         "high: agents are full, and room is being made: task default/low will stop",
+    );
+}
+
+#[test]
+fn a_group_larger_than_the_cluster_shows_the_sum() {
+    check(
+        "pool p
+         agent n1 cpus=4
+         framework f pool=p
+         group g framework=f size=2 cpus=3
+         pass 2000
+         show why",
+        "g-1: the 2 tasks of its group need 6 cpus at the same time, and all agents together have 4
+         g-2: the 2 tasks of its group need 6 cpus at the same time, and all agents together have 4",
     );
 }
