@@ -1,0 +1,78 @@
+#!/bin/sh
+# Runs a command in a virtual machine that has control groups v2 alone, and ends with the command's exit code. The
+# machine has Debian's kernel, no network, and this machine's files, which it cannot change.
+#
+#   vm.sh target/dist/stoa-e2e containers smoke hogs
+#
+# It needs root, and Debian's qemu-system-x86, busybox-static, kmod and cpio. The machine is emulated, and slow.
+set -eu
+[ $# -ge 1 ] || { echo "usage: $0 COMMAND..." >&2; exit 2; }
+cache=${STOA_E2E_CACHE:-$HOME/.cache/stoa-e2e}/kernel
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+if [ ! -e "$cache/version" ]; then
+    package=$(apt-cache depends linux-image-amd64 | sed -n 's/.*Depends: \(linux-image-[0-9].*\)/\1/p')
+    (cd "$work" && apt-get download "$package")
+    mkdir -p "$cache"
+    dpkg-deb -x "$work"/*.deb "$cache"
+    [ -e "$cache/lib" ] || ln -s usr/lib "$cache/lib"
+    depmod -b "$cache" "${package#linux-image-}"
+    echo "${package#linux-image-}" > "$cache/version"
+fi
+version=$(cat "$cache/version")
+
+# Nothing loads modules later, so these are all that disks, images and networks need.
+modules="virtio_pci virtio_blk 9pnet_virtio 9p crc32c_generic ext4 overlay loop veth bridge nf_tables nft_nat nft_masq
+    nft_chain_nat nft_ct nft_fib_inet nf_conntrack_netlink"
+mkdir -p "$work/ram/bin" "$work/ram/modules"
+cp "$(command -v busybox)" "$work/ram/bin/busybox"
+# shellcheck disable=SC2086
+modprobe -d "$cache" -S "$version" --show-depends -a $modules | awk '$1 == "insmod" && !seen[$2]++ { print $2 }' |
+    while read -r file; do
+        cp "$file" "$work/ram/modules"
+        echo "/modules/${file##*/}" >> "$work/ram/order"
+    done
+
+quote() { printf "'%s' " "$(printf %s "$1" | sed "s/'/'\\\\''/g")"; }
+{
+    echo "export PATH=$(quote "$PATH") HOME=/root TMPDIR=/var/tmp"
+    echo "ip link set lo up; cd $(quote "$PWD")"
+    for word in "$@"; do quote "$word"; done
+    printf '\n%s\n' 'echo "exit code $?"; busybox poweroff -f'
+} > "$work/ram/command"
+cat > "$work/ram/init" <<'END'
+#!/bin/busybox sh
+set -e
+/bin/busybox --install -s /bin
+mkdir -p /dev /host /changes /new
+mount -t devtmpfs none /dev
+for module in $(cat /order); do insmod "$module" 2> /dev/null || true; done
+mount -t 9p -o trans=virtio,ro,cache=loose,msize=512000 host /host
+mount -t tmpfs none /changes
+mkdir /changes/upper /changes/work
+mount -t overlay -o lowerdir=/host,upperdir=/changes/upper,workdir=/changes/work none /new
+mount -t ext4 /dev/vda /new/var/tmp
+chmod 1777 /new/var/tmp
+mount -t proc none /new/proc
+mount -t sysfs none /new/sys
+mount -t cgroup2 none /new/sys/fs/cgroup
+mount -t tmpfs none /new/run
+mount --move /dev /new/dev
+mkdir -p /new/dev/pts
+mount -t devpts none /new/dev/pts
+cp /command /new/run/command
+exec switch_root /new /bin/sh /run/command
+END
+chmod +x "$work/ram/init"
+(cd "$work/ram" && find . | cpio --quiet -o -H newc) > "$work/initrd"
+truncate -s 16G "$work/disk"
+mkfs.ext4 -q -E lazy_itable_init=1,lazy_journal_init=1 "$work/disk"
+
+qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 4G -nic none -no-reboot \
+    -display none -monitor none -serial stdio \
+    -kernel "$cache/boot/vmlinuz-$version" -initrd "$work/initrd" -append 'console=ttyS0 loglevel=1 panic=-1' \
+    -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
+    -virtfs local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap < /dev/null | tee "$work/said"
+code=$(sed -n 's/^exit code \([0-9]*\).*/\1/p' "$work/said" | tail -n 1)
+exit "${code:-1}"
