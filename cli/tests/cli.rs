@@ -267,6 +267,14 @@ impl Up {
     }
 }
 
+/// A test that fails leaves no cluster behind: servers and agents end with their parent.
+impl Drop for Up {
+    fn drop(&mut self) {
+        let _has_ended = self.child.kill();
+        let _is_reaped = self.child.wait();
+    }
+}
+
 /// Runs the command until its output has the word.
 fn eventually(folder: &Path, line: &str, word: &str) {
     let start = Instant::now();
@@ -452,6 +460,10 @@ fn a_person_works_with_a_cluster() {
     std::fs::write(folder.path().join("o.yaml"), OBJECTS).unwrap();
     let up = Up::start(folder.path());
     for (line, code, word) in WORK {
+        if *line == "cordon a1" {
+            // A wait is told once, with the reason that it has then.
+            eventually(folder.path(), "events --for task/large", "5000 cpus");
+        }
         let said = run(folder.path(), line);
         assert_eq!(said.code, Some(*code), "{line}: {}{}", said.out, said.err);
         let all = format!("{}{}", said.out, said.err);

@@ -159,6 +159,10 @@ fn test(sources: &Path, target: &Path) -> Result<(), Failed> {
     let said = Command::new(cargo())
         .current_dir(sources)
         .args(["test", "--offline", "--lib"])
+        .args([
+            "--config",
+            "profile.dev.package.stoa-controllers.opt-level=0",
+        ])
         .args(crates)
         .arg("--")
         .args(filters)

@@ -1,6 +1,7 @@
 """The Kubernetes client for Python against a cluster: typed, dynamic, custom objects and watches."""
 import json
 import threading
+import time
 
 from kubernetes import client, config, dynamic, utils, watch
 from kubernetes.dynamic.exceptions import ConflictError, NotFoundError
@@ -229,6 +230,10 @@ def cleared():
     stream = watch.Watch().stream(core.list_namespace, field_selector=f"metadata.name={NS}", timeout_seconds=30)
     assert any(event["type"] == "DELETED" for event in stream), "the namespace stays"
     refused(404, core.read_namespace, NS)
+    # The definition goes on its own, after its objects.
+    deadline = time.monotonic() + 30
+    while extensions.list_custom_resource_definition(field_selector=f"metadata.name=widgets.{GROUP}").items:
+        assert time.monotonic() < deadline, "the definition stays"
     refused(404, custom.list_namespaced_custom_object, GROUP, "v1", NS, "widgets")
 
 

@@ -150,7 +150,9 @@ impl Launch<'_> {
         let runs = |name: &&str| {
             let key = keys::of(self.tasks, self.write.namespace.as_deref(), name);
             let item = world.view().get(&key);
-            item.is_some_and(|item| room::is_executor(&object::decode(&item), self.offer, self.taker))
+            item.is_some_and(|item| {
+                room::is_executor(&object::decode(&item), self.offer, self.taker)
+            })
         };
         let named = tasks
             .iter()

@@ -204,7 +204,9 @@ impl Simulation {
             match effect {
                 Effect::Submit(batch, operations) => {
                     fresh.extend(offers(&operations).map(|offer| key_of(&offer.body)));
-                    fresh.extend(bindings(&operations).map(bound));
+                    // What is left of a refused transaction is sent again. It was judged when it was planned.
+                    let tasks = bindings(&operations).map(bound);
+                    fresh.extend(tasks.filter(|task| !before.contains(task)));
                     self.sent.push_back((batch, operations));
                 }
                 Effect::Verify(owners) => {

@@ -64,7 +64,7 @@ pub async fn run(options: &Options) -> Outcome<Vec<Figure>> {
         let name = format!("{runtime}: containers per second, four at a time");
         figures.push(Figure::new(name, rate, "/s", Bar::None));
     }
-    let bar = crun.map_or(Bar::None, |rate| Bar::AtLeast(2.0 * rate));
+    let bar = crun.map_or(Bar::None, |rate| Bar::AtLeast((2.0 * rate).ceil()));
     // More than any number of tasks needs: it is the agent that is measured, not the room.
     let plan = Plan::new(options.replicas, 1)
         .resources("cpus=100000;mem=100Ti;disk=100Ti;ports=[31000-32000]");

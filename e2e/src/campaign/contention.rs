@@ -67,7 +67,11 @@ fn object(kind: &str, name: &str, spec: &Value) -> Value {
 impl Contention {
     async fn begin(&mut self) -> Outcome<()> {
         let mut all = vec![
-            object("ResourcePool", "work", &json!({"preemption": "LowerPriority"})),
+            object(
+                "ResourcePool",
+                "work",
+                &json!({"preemption": "LowerPriority"}),
+            ),
             object("ResourcePool", "held", &json!({})),
             object("Framework", "work", &json!({"pool": "work"})),
         ];
@@ -85,8 +89,9 @@ impl Contention {
             format!("echo {word} $STOA_TASK $STOA_AGENT {cpus} >> {journal}")
         };
         let (start, stop, end) = (say("start"), say("stop"), say("end"));
-        let script =
-            format!("trap 'sleep 0.2; {stop}; exit 1' TERM; {start}; sleep {seconds} & wait; {end}");
+        let script = format!(
+            "trap 'sleep 0.2; {stop}; exit 1' TERM; {start}; sleep {seconds} & wait; {end}"
+        );
         json!({
             "framework": "work", "command": ["/bin/sh", "-c", script],
             "resources": {"cpus": cpus.to_string(), "mem": "16Mi"},
@@ -109,7 +114,8 @@ impl Contention {
 
     async fn gang(&mut self, round: usize) -> Outcome<()> {
         let name = format!("gang-{round}");
-        let member = |n| json!({"name": format!("m{n}"), "spec": self.job(format!("{name}-m{n}"), 2)});
+        let member =
+            |n| json!({"name": format!("m{n}"), "spec": self.job(format!("{name}-m{n}"), 2)});
         let members: Vec<Value> = (0..3).map(member).collect();
         let spec = json!({"framework": "work", "tasks": members});
         self.apply(&[object("TaskGroup", &name, &spec)]).await?;
@@ -147,7 +153,9 @@ impl Contention {
     async fn drain(&mut self) -> Outcome<()> {
         let tasks = objects::list_tasks(&self.client().await?).await?;
         let service = format!("service-{}", self.random.random_range(0..SERVICES));
-        let chosen = tasks.iter().find(|task| task.metadata.name == Some(service.clone()));
+        let chosen = tasks
+            .iter()
+            .find(|task| task.metadata.name == Some(service.clone()));
         let agent = chosen.and_then(|task| task.spec.agent.clone());
         let agent = agent.ok_or_else(|| fault::Fault::new(format!("{service} has no agent")))?;
         let order = ["patch", "agent", &agent, "-p", r#"{"spec": {"drain": {}}}"#];
@@ -155,12 +163,18 @@ impl Contention {
         let api: Api<Agent> = Api::all(self.kill_the_leader("a drain").await?);
         wait::until(&format!("{agent} to be drained"), HEAL_MAX, async || {
             let conditions = api.get(&agent).await?.status.unwrap_or_default().conditions;
-            let is_drained = conditions.iter().any(|c| c.kind == DRAINED && c.status == "True");
+            let is_drained = conditions
+                .iter()
+                .any(|c| c.kind == DRAINED && c.status == "True");
             fault::ensure(is_drained, || format!("{conditions:?}"))
         })
         .await?;
         self.services_run_beside(&agent).await?;
-        self.cluster.stoa(&["uncordon", &agent]).await?.ok().map(drop)
+        self.cluster
+            .stoa(&["uncordon", &agent])
+            .await?
+            .ok()
+            .map(drop)
     }
 
     /// Answers with a client, once the killed server is back.

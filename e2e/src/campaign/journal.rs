@@ -12,7 +12,8 @@ pub(super) fn judge(lines: &[String], cpus: u32, jobs: &[String]) -> Outcome<usi
     let mut running: BTreeMap<&str, (&str, u32)> = BTreeMap::new();
     let mut stories: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (number, line) in (1..).zip(lines) {
-        let wrong = |what: &str| Fault::new(format!("line {number} of the journal, `{line}`: {what}"));
+        let wrong =
+            |what: &str| Fault::new(format!("line {number} of the journal, `{line}`: {what}"));
         let [word, task, agent, size] = line.split(' ').collect::<Vec<_>>()[..] else {
             return Err(wrong("it cannot be read"));
         };

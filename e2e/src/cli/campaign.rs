@@ -58,10 +58,12 @@ pub async fn run(args: &Args) -> Outcome<ExitCode> {
 }
 
 async fn contended(rounds: usize, seed: u64) -> Outcome<()> {
-    let runs = campaign::contention::run(rounds, seed).await.map_err(|fault| {
-        let again = format!("stoa-e2e campaign --contended --seed {seed} --rounds {rounds}");
-        Fault::new(format!("{fault}\nagain: {again}"))
-    })?;
+    let runs = campaign::contention::run(rounds, seed)
+        .await
+        .map_err(|fault| {
+            let again = format!("stoa-e2e campaign --contended --seed {seed} --rounds {rounds}");
+            Fault::new(format!("{fault}\nagain: {again}"))
+        })?;
     println!("seed {seed}: {runs} runs; none lost, none doubled, no agent over-committed");
     Ok(())
 }

@@ -100,7 +100,8 @@ impl Spark {
         let said = Job::run(&line, up.root(), "pi.log", JOB_MAX).await?;
         let found = said.lines().rev().find_map(|line| {
             let number = line.strip_prefix("Pi is roughly ")?;
-            number.trim().parse::<f64>().ok()
+            // A line of Spark's log may follow before the end of this one.
+            number.get(..4)?.parse::<f64>().ok()
         });
         let pi = found.ok_or_else(|| Fault::new("pi.py found no Pi"))?;
         fault::ensure((3.1..3.2).contains(&pi), || format!("Pi is not {pi}"))?;

@@ -213,7 +213,10 @@ pub(crate) fn with_maintenance() {
 
         let plan = async |windows: Value| {
             let patch = json!({"spec": {"maintenance": windows}}).to_string();
-            cluster.stoa(&["patch", "agent/a1", "-p", &patch]).await?.ok()
+            cluster
+                .stoa(&["patch", "agent/a1", "-p", &patch])
+                .await?
+                .ok()
         };
         plan(json!([{"from": "2100-01-01T00:00:00Z"}])).await?;
         let away = json!({"start": {"nanoseconds": 4_102_444_800_000_000_000_i64}});
@@ -222,7 +225,7 @@ pub(crate) fn with_maintenance() {
         let first = &first["inverse_offers"]["inverse_offers"][0];
         assert_eq!(first["agent_id"]["value"], "a1");
         assert_eq!(first["unavailability"], away);
-        let tells = |event: &Value| event["offers"]["offers"][0]["unavailability"] == away;
+        let tells = |event: &Value| event["offer"]["unavailability"] == away;
         framework.event("an offer that tells of it", tells).await?;
 
         let answer = json!({"inverse_offer_ids": [first["id"]], "filters": {"refuse_seconds": 0}});

@@ -28,7 +28,8 @@ def main():
         numbers = numbers.rdd.mapPartitions(slowly).toDF()
     sums = numbers.groupBy((F.col("id") % 10).alias("digit")).agg(F.sum("id").alias("sum"))
     found = [row["sum"] for row in sums.orderBy("digit").collect()]
-    print("sums: " + " ".join(str(number) for number in found))
+    # In one write: Spark's log goes to the same place, and could come between the line and its end.
+    sys.stdout.write("sums: " + " ".join(str(number) for number in found) + "\n")
     spark.stop()
 
 

@@ -131,6 +131,11 @@ fn build_and_test(sources: &Path, target: &Path) -> Outcome<Output> {
                 "--test",
                 "scenarios",
             ])
+            // Eleven builds would take longer than optimising saves.
+            .args([
+                "--config",
+                "profile.dev.package.stoa-controllers.opt-level=0",
+            ])
             .args(last)
             .env("CARGO_TARGET_DIR", target)
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
@@ -141,7 +146,12 @@ fn build_and_test(sources: &Path, target: &Path) -> Outcome<Output> {
         let said = String::from_utf8_lossy(&built.stderr);
         format!("it does not compile:\n{said}")
     })?;
-    Ok(cargo(&[])?)
+    // The random ones take most of the time, and most bugs are caught without them.
+    let stories = cargo(&["--", "--skip", "random::", "--skip", "chaos::"])?;
+    if !stories.status.success() {
+        return Ok(stories);
+    }
+    Ok(cargo(&["--", "random::", "chaos::"])?)
 }
 
 /// Copies folders of crates and single files. What is built, hidden or data of a cluster stays behind.

@@ -56,7 +56,9 @@ impl Session {
             *made += 1;
             let id = format!("inverse-{}-{made}", self.stream);
             let away = mesos::offer::unavailability(window);
-            out.push(Out::Tell(events::inverse_offer(&id, framework, agent, &away)));
+            out.push(Out::Tell(events::inverse_offer(
+                &id, framework, agent, &away,
+            )));
             let notice = Notice {
                 id,
                 window: window.clone(),

@@ -234,7 +234,10 @@ fn a_framework_is_warned_of_maintenance_where_it_has_tasks() {
         let window = json!([{"from": from, "until": "1970-01-01T01:00:00Z"}]);
         serde_json::from_value(json!({"a1": window, "a2": window})).unwrap()
     };
-    let (early, late) = (windows("1970-01-01T00:10:00Z"), windows("1970-01-01T00:20:00Z"));
+    let (early, late) = (
+        windows("1970-01-01T00:10:00Z"),
+        windows("1970-01-01T00:20:00Z"),
+    );
     let (mut session, id) = (session(), json!({"value": "f"}));
     assert!(session.warn(&id, &early, 0).is_empty());
 
