@@ -34,6 +34,10 @@ const REST: Duration = Duration::from_millis(5);
 /// Changes that are distributed under one lock.
 const BATCH: usize = 64;
 
+/// Changes that are distributed in one turn while the feeder is behind. Writers add hundreds in each of their turns, and
+/// a feeder that falls out of the store's history ends every watch of the server. Half a queue leaves readers room.
+const HURRIED: usize = mailbox::QUEUE / 2;
+
 /// The hub. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Hub {
@@ -260,6 +264,7 @@ impl Feeder {
             let from = lock(&self.state).dispatched;
             let Compacted { oldest } = self.follow(from).await;
             // A snapshot replaced the store, so this replica does not know the changes before it.
+            let from = lock(&self.state).dispatched;
             tracing::info!(from, oldest, "watches start over: history was replaced");
             let mut sleepers = Sleepers::new();
             {
@@ -280,7 +285,8 @@ impl Feeder {
         loop {
             match cursor.next().await {
                 Ok(changes) => {
-                    if !self.dispatch(changes).await {
+                    let is_few = changes.len() < BATCH;
+                    if !self.dispatch(changes).await && is_few {
                         tokio::time::sleep(REST).await;
                     }
                 }
@@ -293,17 +299,20 @@ impl Feeder {
     /// tasks for this thread. Answers whether a watch needed one of them.
     async fn dispatch(&self, changes: Vec<Arc<store::Change>>) -> bool {
         let mut waited = false;
-        for some in changes.chunks(BATCH) {
-            let mut sleepers = Sleepers::new();
-            {
-                let mut state = lock(&self.state);
-                for change in some {
-                    let change = self.vault.opened(Arc::clone(change));
-                    state.dispatch(Arc::new(Event::new(change)), &mut sleepers);
+        let is_behind = changes.len() > HURRIED;
+        for turn in changes.chunks(if is_behind { HURRIED } else { BATCH }) {
+            for some in turn.chunks(BATCH) {
+                let mut sleepers = Sleepers::new();
+                {
+                    let mut state = lock(&self.state);
+                    for change in some {
+                        let change = self.vault.opened(Arc::clone(change));
+                        state.dispatch(Arc::new(Event::new(change)), &mut sleepers);
+                    }
                 }
+                waited |= !sleepers.is_empty();
+                wake(sleepers);
             }
-            waited |= !sleepers.is_empty();
-            wake(sleepers);
             tokio::task::yield_now().await;
         }
         waited

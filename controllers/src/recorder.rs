@@ -89,12 +89,13 @@ impl Recorder {
         } else if let Some(framework) = record.framework {
             let sums = self.sums.entry(framework).or_default();
             *sums.entry(record.reason).or_default() += 1;
-        } else {
+        } else if record.warning {
+            let (kind, name) = (record.kind, record.name);
             tracing::warn!(
-                kind = record.kind,
-                name = record.name,
+                kind,
+                name,
                 record.message,
-                "not told"
+                "too many events; this one is only logged"
             );
         }
     }

@@ -93,11 +93,14 @@ impl Machines {
     /// Waits until so many tasks were seen bound.
     pub(super) async fn all_bound(&mut self, count: usize, limit: Duration) -> Outcome<()> {
         wait::until("the tasks to be bound", limit, async || {
-            self.ensure_working()?;
+            // Agents that have failed are not waited for.
+            if let Err(fault) = self.ensure_working() {
+                return Ok(Err(fault));
+            }
             let bound = self.board().bound.len();
-            fault::ensure(bound >= count, || format!("{bound} of {count} are"))
+            fault::ensure(bound >= count, || format!("{bound} of {count} are")).map(Ok)
         })
-        .await
+        .await?
     }
 
     fn ensure_working(&mut self) -> Outcome<()> {
@@ -192,6 +195,12 @@ async fn watch(
         let request = Request::get(path).body(Vec::new())?;
         let mut lines = Box::pin(client.request_stream(request).await?);
         while lines.read_until(b'\n', &mut text).await? > 0 {
+            if text.starts_with(br#"{"type":"ERROR""#) {
+                eprintln!("  the watch of the agents fell out of the history, and begins anew");
+                version = "0".to_owned();
+                text.clear();
+                break;
+            }
             let line: Line = serde_json::from_slice(&text)?;
             text.clear();
             let task = line.task()?;
