@@ -16,6 +16,9 @@ fn operations_max(lane: Lane) -> usize {
     }
 }
 
+/// What is left of a refused transaction stays together up to so many writes.
+const TOGETHER_MAX: usize = 16;
+
 /// Writes waiting or under way. Every write ends in exactly one [`Settled`].
 #[derive(Debug, Default)]
 pub struct Outbox {
@@ -154,7 +157,16 @@ impl Queue {
         match refusal.at.and_then(|at| holder(&writes, at)) {
             Some(guilty) => {
                 let token = writes.remove(guilty).token;
-                self.parts.push_back(writes);
+                if writes.len() <= TOGETHER_MAX {
+                    self.parts.push_back(writes);
+                } else {
+                    // The server names only the first write that fails. Stale ones come in hundreds, and all the
+                    // others would be sent again for each of them.
+                    let mut unjudged = writes.split_off(guilty);
+                    let last = unjudged.split_off(unjudged.len() / 2);
+                    let parts = [writes, unjudged, last].into_iter();
+                    self.parts.extend(parts.filter(|part| !part.is_empty()));
+                }
                 vec![Settled {
                     token,
                     result: Err(refusal),
@@ -244,6 +256,32 @@ mod tests {
         let settled = outbox.settle(batch, Answer::Applied(vec![Value::Bool(true); 4]));
         assert_eq!(settled.len(), 2);
         assert!(outbox.is_idle());
+    }
+
+    #[test]
+    fn many_refusals_do_not_have_everything_sent_again_for_each() {
+        let mut outbox = Outbox::default();
+        for index in 0..512 {
+            outbox.push(write(&index.to_string(), 1));
+        }
+        let (mut sent, mut ended) = (0, Vec::new());
+        let mut flights = outbox.flush();
+        while let Some(Effect::Submit(batch, operations)) = flights.pop() {
+            sent += operations.len();
+            let is_stale = |one: &Operation| one.target.name.ends_with(['1', '3', '5', '7', '9']);
+            let answer = match operations.iter().position(is_stale) {
+                None => Answer::Applied(vec![Value::Null; operations.len()]),
+                at => Answer::Refused(Refusal {
+                    at,
+                    ..Refusal::default()
+                }),
+            };
+            ended.extend(outbox.settle(batch, answer));
+            flights.extend(outbox.flush());
+        }
+        let applied = ended.iter().filter(|one| one.result.is_ok()).count();
+        assert_eq!((ended.len(), applied), (512, 256));
+        assert!(sent < 512 * 12, "{sent} operations were sent");
     }
 
     #[test]
