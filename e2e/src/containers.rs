@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::ordeal::Verdict;
-use crate::{Outcome, command, nemesis};
+use crate::{Outcome, command, fault, machine, nemesis};
 
 /// What is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -77,6 +77,23 @@ impl Scenario {
         let figures = Vec::new();
         words.map(|words| Verdict { words, figures })
     }
+}
+
+/// Makes the image of Debian's packages. Call it outside the namespaces, which reach no mirror.
+///
+/// # Errors
+/// When the script fails.
+pub fn make_debian() -> Outcome<()> {
+    let mut script = Command::new(machine::repository().join("e2e/debian.sh"));
+    let made = script
+        .arg(debian_layout()?)
+        .arg("busybox-static")
+        .status()?;
+    fault::ensure(made.success(), || format!("e2e/debian.sh: {made}"))
+}
+
+fn debian_layout() -> Outcome<PathBuf> {
+    Ok(machine::own_binary()?.with_file_name("debian-image"))
 }
 
 fn lacks(program: &str) -> Option<String> {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::scenarios;
-use crate::containers::{Options, Scenario};
+use crate::containers::{Options, Scenario, make_debian};
 use crate::{Outcome, machine};
 
 /// Which scenarios, and with what.
@@ -36,7 +36,10 @@ pub fn outside(args: &Args) -> Outcome<Option<ExitCode>> {
         scenarios::list::<Scenario>();
         return Ok(Some(ExitCode::SUCCESS));
     }
-    scenarios::outside(&args.scenarios, || args.options().map(drop))
+    scenarios::outside(&args.scenarios, || {
+        args.options()?;
+        if args.debian { make_debian() } else { Ok(()) }
+    })
 }
 
 /// Runs the scenarios one after another. One that does not hold is told, and the others go on.

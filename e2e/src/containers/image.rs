@@ -30,7 +30,7 @@ const PULL_MAX: Duration = Duration::from_secs(300);
 pub(super) async fn run(options: &Options) -> Outcome<String> {
     let mut site = Site::start(options, 3, AGENTS.len()).await?;
     let image = if options.debian {
-        site.debian("web").await?
+        site.debian("web")?
     } else {
         site.image("web").await?
     };

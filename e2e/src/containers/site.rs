@@ -24,7 +24,7 @@ pub(super) const TENANT: &str = "crates";
 /// Longest a task may take from one state to the next.
 pub(super) const END_MAX: Duration = Duration::from_secs(60);
 
-/// Longest a script may take to make an image: packages come from a mirror.
+/// Longest a script may take to make an image, also in an emulated machine.
 const MAKE_MAX: Duration = Duration::from_secs(600);
 
 /// What each agent offers, but for ports: more than there is, as nothing here waits for room.
@@ -95,15 +95,16 @@ impl Site {
         fs::create_dir_all(root.join("etc"))?;
         fs::write(root.join("etc/mark"), format!("{name}\n"))?;
         let root = root.display().to_string();
-        self.make(name, "image.sh", &[&root]).await
+        self.make(name, &root).await
     }
 
-    /// The same from Debian's packages.
+    /// Serves the image that was made of Debian's packages under this name.
     ///
     /// # Errors
-    /// When the script fails, with all it said.
-    pub(super) async fn debian(&self, name: &str) -> Outcome<String> {
-        self.make(name, "debian.sh", &["busybox-static"]).await
+    /// When its place is taken.
+    pub(super) fn debian(&self, name: &str) -> Outcome<String> {
+        std::os::unix::fs::symlink(super::debian_layout()?, self.layout_of(name))?;
+        Ok(self.registry.name_of(name))
     }
 
     /// Where the files of an image lie unpacked.
@@ -116,10 +117,9 @@ impl Site {
         self.images.join(name)
     }
 
-    async fn make(&self, name: &str, script: &str, more: &[&str]) -> Outcome<String> {
-        let script = machine::repository().join("e2e").join(script);
-        let mut script = Command::new(script);
-        script.arg(self.layout_of(name)).args(more);
+    async fn make(&self, name: &str, root: &str) -> Outcome<String> {
+        let mut script = Command::new(machine::repository().join("e2e/image.sh"));
+        script.arg(self.layout_of(name)).arg(root);
         let what = format!("making the image {name}");
         let made = script.kill_on_drop(true).status();
         let made = wait::at_most(&what, MAKE_MAX, made).await??;
