@@ -73,6 +73,8 @@ async fn forks(site: &mut Site, image: &str) -> Outcome<String> {
     let mut bomb = task("bomb", image, BOMB);
     // The number of processes is the limit that counts here.
     bomb.spec.resources = objects::resources("cpus=0.1;mem=8Gi");
+    // Few enough for an emulated machine.
+    bomb.spec.limits = objects::resources("pids=256");
     site.create(&bomb).await?;
     site.reaches("bomb", TaskState::Failed, END_MAX).await?;
     let said = site.log("bomb").await?;
