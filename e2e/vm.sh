@@ -2,7 +2,7 @@
 # Runs a command in a virtual machine that has control groups v2 alone, and ends with the command's exit code. The
 # machine has Debian's kernel, no network, and this machine's files, which it cannot change.
 #
-#   vm.sh target/dist/stoa-e2e containers smoke hogs
+#   vm.sh target/dist/stoa-e2e containers smoke
 #
 # It needs root, and Debian's qemu-system-x86, busybox-static, kmod and cpio. The machine is emulated, and slow.
 set -eu

@@ -295,3 +295,17 @@ fn the_next_leader_finishes_what_the_last_one_began() {
     assert_eq!(stage.state("urgent"), "Staging n1");
     assert_eq!(stage.state("low"), "Pending -");
 }
+
+#[test]
+fn a_small_task_is_spared_when_the_next_one_makes_the_room_alone() {
+    victims(
+        "pool p preempts
+         agent n1 cpus=8
+         framework f pool=p
+         task small framework=f cpus=1 priority=0
+         task middle framework=f cpus=3 priority=1
+         task large framework=f cpus=4 priority=2",
+        "task urgent framework=f cpus=3 priority=5",
+        "middle",
+    );
+}
