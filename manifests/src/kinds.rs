@@ -45,7 +45,7 @@ pub use framework::{
     Demand, Framework, FrameworkSpec, FrameworkStatus, OfferConstraints, Scheduler,
 };
 pub use group::{
-    GroupMember, GroupPlacement, MemberStatus, TaskGroup, TaskGroupSpec, TaskGroupStatus,
+    Author, GroupMember, GroupPlacement, MemberStatus, TaskGroup, TaskGroupSpec, TaskGroupStatus,
 };
 pub use mesos::{Connection, Letter, MesosTask};
 pub use offer::{

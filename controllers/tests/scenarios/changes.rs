@@ -102,6 +102,7 @@ fn other(field: &str) -> Value {
         "user" => json!("nobody"),
         "securityContext" => json!({ "readOnlyRootFilesystem": true }),
         "hostUsers" => json!(true),
+        "namespaceUser" => json!(false),
         "network" => json!({ "mode": "Bridge" }),
         "ports" => json!([{ "containerPort": 8080 }]),
         "volumes" => json!([{ "name": "data" }]),

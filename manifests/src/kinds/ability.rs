@@ -19,15 +19,18 @@ pub enum Ability {
     Seccomp,
     /// Gives a task users of its own.
     UserNamespaces,
+    /// Runs commands as the unprivileged user of their namespace (`spec.namespaceUser`).
+    NamespaceUser,
 }
 
 impl Ability {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
         Self::Seccomp,
         Self::UserNamespaces,
+        Self::NamespaceUser,
     ];
 
     /// As `status.abilities` of an Agent has it.
@@ -39,6 +42,7 @@ impl Ability {
             Self::Users => "Users",
             Self::Seccomp => "Seccomp",
             Self::UserNamespaces => "UserNamespaces",
+            Self::NamespaceUser => "NamespaceUser",
         }
     }
 }
@@ -52,6 +56,7 @@ impl fmt::Display for Ability {
             Self::Users => "start commands as another user",
             Self::Seccomp => "filter system calls",
             Self::UserNamespaces => "give a task a user namespace",
+            Self::NamespaceUser => "run a command as the unprivileged user of its namespace",
         })
     }
 }
@@ -73,7 +78,7 @@ impl AbilitySet {
     pub fn told(names: Option<&[String]>) -> Self {
         let can = |one: &Ability| match names {
             Some(names) => names.iter().any(|name| name == one.name()),
-            None => *one != Ability::UserNamespaces,
+            None => !matches!(one, Ability::UserNamespaces | Ability::NamespaceUser),
         };
         Ability::ALL.into_iter().filter(can).collect()
     }
@@ -91,6 +96,7 @@ impl AbilitySet {
             spec.user.is_some() || whole.is_some_and(|of| of.run_as_user.is_some()),
             is_filter(whole.and_then(|of| of.seccomp_profile.as_ref())),
             spec.host_users == Some(false),
+            spec.runs_as_namespace_user(),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
         own.chain(containers.flat_map(of_container)).collect()
@@ -114,11 +120,12 @@ fn of_container(container: &Container) -> impl Iterator<Item = Ability> + use<> 
         own.is_some_and(|of| of.run_as_user.is_some()),
         is_filter(own.and_then(|of| of.seccomp_profile.as_ref())),
         false,
+        false,
     ])
 }
 
 /// `wanted` is in the order of [`Ability::ALL`].
-fn needs(wanted: [bool; 5]) -> impl Iterator<Item = Ability> {
+fn needs(wanted: [bool; 6]) -> impl Iterator<Item = Ability> {
     let all = Ability::ALL.into_iter().zip(wanted);
     all.filter_map(|(one, is_wanted)| is_wanted.then_some(one))
 }

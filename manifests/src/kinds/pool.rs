@@ -8,6 +8,9 @@ use crate::condition::Condition;
 use crate::duration::Span;
 use crate::resources::ResourceList;
 
+/// Annotation of a Namespace that confines it to some pools and those below them: their names, separated by commas.
+pub const POOLS_ANNOTATION: &str = "stoa.dev/pools";
+
 /// A node of the fairness tree. Dotted names nest: `eng.batch` is a child of `eng`.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
@@ -73,6 +76,10 @@ pub struct ResourcePoolSpec {
     /// exceed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
+    /// The namespaces that may use this pool and those below it. Empty: those that the nearest pool above it names,
+    /// or every namespace if none does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub namespaces: Vec<String>,
 }
 
 fn one() -> f64 {

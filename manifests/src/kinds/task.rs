@@ -92,6 +92,10 @@ pub struct TaskSpec {
     /// False: the users of the task's images are none of the machine's, not even root. Default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_users: Option<bool>,
+    /// True: commands without an image run as the unprivileged user that each agent keeps for the task's namespace,
+    /// and cannot gain privileges. The server sets it unless the writer has the permission `agentusers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_user: Option<bool>,
     /// Where the processes have their network. Default: the machine's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Network>,
@@ -215,6 +219,23 @@ pub struct TaskSpec {
     /// True asks the agent to stop the task (a delete does the same).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub killed: bool,
+}
+
+impl TaskSpec {
+    /// True if the task has a command without an image, which sees the files and processes of the host. A task in
+    /// a custom executor has no command.
+    #[must_use]
+    pub fn has_host_command(&self) -> bool {
+        let mut containers = self.init_containers.iter().chain(&self.containers);
+        let is_command = self.containers.is_empty() && self.executor.is_none();
+        (is_command && self.image.is_none()) || containers.any(|one| one.image.is_none())
+    }
+
+    /// True if some command of the task runs as the user of its namespace.
+    #[must_use]
+    pub fn runs_as_namespace_user(&self) -> bool {
+        self.namespace_user == Some(true) && self.has_host_command()
+    }
 }
 
 /// The rule that an optional field of the spec stays as it is.

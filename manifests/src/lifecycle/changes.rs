@@ -112,6 +112,7 @@ pub const CHANGES: &[Change] = &[
     shape("user"),
     shape("securityContext"),
     shape("hostUsers"),
+    shape("namespaceUser"),
     shape("network"),
     shape("ports"),
     shape("volumes"),
@@ -225,6 +226,7 @@ pub const CHANGES: &[Change] = &[
     onward("ResourcePool", "placement", ""),
     onward("ResourcePool", "preemption", ""),
     onward("ResourcePool", "defragment", ""),
+    onward("ResourcePool", "namespaces", ""),
     onward(
         "ResourcePool",
         "quota.guarantees",

@@ -85,6 +85,7 @@ fn surroundings(spec: &TaskSpec, hash: &mut Fnv) {
     field("user", to_string(&spec.user));
     field("securityContext", to_string(&spec.security_context));
     field("hostUsers", to_string(&spec.host_users));
+    field("namespaceUser", to_string(&spec.namespace_user));
     field("network", to_string(&spec.network));
     field("ports", to_string(&spec.ports));
     field("volumes", to_string(&spec.volumes));

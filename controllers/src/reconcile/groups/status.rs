@@ -50,6 +50,7 @@ pub(super) fn status(
         finished: count(|life| *life == FINISHED),
         failed: count(|life| matches!(life, Life::Ended(_)) && *life != FINISHED),
         observed_generation: group.generation,
+        author: group.status.author.clone(),
         members: members.iter().filter_map(record).collect(),
         conditions,
     }

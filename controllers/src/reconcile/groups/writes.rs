@@ -27,7 +27,7 @@ pub(super) const EMPTIED: [&str; 12] = [
 ];
 
 /// Fields that may be absent, and are written as a whole.
-pub(super) const ABSENT: [&str; 23] = [
+pub(super) const ABSENT: [&str; 24] = [
     "bid",
     "expectedDuration",
     "revocable",
@@ -43,6 +43,7 @@ pub(super) const ABSENT: [&str; 23] = [
     "workingDir",
     "user",
     "hostUsers",
+    "namespaceUser",
     "network",
     "ports",
     "volumes",
