@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use manifests::token::JoinRole;
-use objects::user::User;
+use objects::user::{Attributes, User};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -365,6 +365,34 @@ impl Handle {
             ..User::default()
         };
         Local::client(self.front.clone(), user.authenticated())
+    }
+
+    /// Whether a user in these groups may use `verb` on objects of `stoa.dev`, by the roles that this replica knows
+    /// now. An empty namespace or name means all.
+    #[must_use]
+    pub fn allows(
+        &self,
+        user: &str,
+        groups: &[String],
+        verb: &str,
+        plural: &str,
+        (namespace, name): (&str, &str),
+    ) -> bool {
+        let user = User {
+            name: user.to_owned(),
+            groups: groups.to_vec(),
+            ..User::default()
+        };
+        let attributes = Attributes {
+            verb: verb.to_owned(),
+            group: manifests::kinds::GROUP.to_owned(),
+            resource: plural.to_owned(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            ..Attributes::default()
+        };
+        let authorizer = self.front.authorizer();
+        authorizer.why(&user.authenticated(), &attributes).is_some()
     }
 
     /// Who leads, as far as this replica knows.

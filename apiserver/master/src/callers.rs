@@ -1,38 +1,35 @@
 //! Who calls. A principal of Mesos is a ServiceAccount here, and acts with its rights. Programs of this machine need no
 //! credentials.
 //!
-//! `credentials.rs` reads what a request shows, `principals.rs` knows the secrets, and `local.rs` judges programs of
-//! this machine.
+//! `credentials.rs` reads what a request shows, `verifier.rs` checks it against `principals.rs` and `revocations.rs`,
+//! `local.rs` judges programs of this machine, and `caller.rs` has the permission check.
 
+mod caller;
 mod credentials;
 mod local;
 mod principals;
+mod revocations;
+mod verifier;
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use client::{Backoff, Follow, Objects, chain};
 use door::{Answer, Asked, text};
 use http::{HeaderValue, StatusCode, header};
-use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
-use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
-use kube::api::{GetParams, PostParams};
-use kube::{Api, Client};
-use tokio::sync::watch;
-use tokio::time::Instant;
+use jiff::Timestamp;
+use kube::Client;
 
+pub use self::caller::Caller;
 use self::credentials::Credentials;
 use self::local::Local;
-use self::principals::{Account, Principals};
+use self::principals::Account;
+use self::verifier::{Unavailable, Verifier};
 use crate::office::Office;
 
-/// How long credentials hold without another look: a change holds within this time.
-const FRESH: Duration = Duration::from_secs(1);
-
-/// How long a request waits for the secrets after a start.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The user of local programs that show no credentials.
+const LOCAL_USER: &str = "mesos:local";
 
 /// How long a 503 is held back: some clients come back at once.
 const HOLD: Duration = Duration::from_secs(2);
@@ -40,34 +37,10 @@ const HOLD: Duration = Duration::from_secs(2);
 /// Most credentials and clients that are kept. Beyond that, all are made anew.
 const KEPT: usize = 1024;
 
-/// Longest pause between tries to follow the secrets.
-const PAUSE_MAX_MS: u64 = 1_000;
-
-/// Who sends a request, and what it may do.
-#[derive(Clone)]
-pub struct Caller {
-    /// The principal as Mesos knows it. None without credentials.
-    pub principal: Option<String>,
-    /// Where its frameworks are.
-    pub namespace: String,
-    /// Acts with its rights.
-    pub client: Client,
-}
-
-impl std::fmt::Debug for Caller {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Caller")
-            .field("principal", &self.principal)
-            .field("namespace", &self.namespace)
-            .finish_non_exhaustive()
-    }
-}
-
 /// Tells who calls.
 pub struct Callers {
     local: Local,
-    principals: watch::Receiver<Principals>,
-    known: Kept<Credentials, (Instant, Identity)>,
+    verifier: Arc<Verifier>,
     clients: Kept<(String, Vec<String>), Client>,
 }
 
@@ -84,28 +57,17 @@ struct Identity {
     namespace: String,
     user: String,
     groups: Vec<String>,
-}
-
-/// The API cannot say now whether credentials are right.
-#[derive(Debug)]
-struct Unavailable(String);
-
-impl From<kube::Error> for Unavailable {
-    fn from(error: kube::Error) -> Self {
-        Self(chain(&error))
-    }
+    /// When the password was issued. A later login with the same password is another credential.
+    issued_at: Option<Timestamp>,
 }
 
 impl Callers {
     /// Follows the principals from now on, as long as this lives.
     #[must_use]
     pub fn new(office: &Office) -> Self {
-        let (sender, principals) = watch::channel(Principals::default());
-        tokio::spawn(follow(office.client.clone(), sender));
         Self {
             local: Local::of_this_machine(),
-            principals,
-            known: Kept::default(),
+            verifier: Arc::new(Verifier::new(&office.client)),
             clients: Kept::default(),
         }
     }
@@ -118,11 +80,14 @@ impl Callers {
         let shown = Credentials::of(asked.header("authorization"));
         let (mut why, mut is_somebody) = ("it has no credentials", false);
         if let Some(shown) = shown {
-            match self.identify(office, &shown).await {
-                Ok(Some(identity)) => return Ok(self.caller(office, identity)),
+            match self.verifier.identify(&shown).await {
+                Ok(Some(identity)) => {
+                    let caller = self.caller(office, identity);
+                    return Ok(caller.verified_by(Arc::clone(&self.verifier), shown));
+                }
                 Ok(None) => {
-                    why = "its credentials are wrong";
-                    is_somebody = self.means_somebody(&shown);
+                    why = "its credentials are wrong, expired or revoked";
+                    is_somebody = self.verifier.means_somebody(&shown);
                 }
                 Err(Unavailable(error)) => {
                     tracing::debug!(error, "cannot check credentials for the moment");
@@ -143,85 +108,14 @@ impl Callers {
         }
     }
 
-    /// Whether wrong credentials are a token, or name a principal that there is. After a change of its secret, a
-    /// framework would otherwise come back as a program of this machine: in another namespace, where its tasks are
-    /// unknown, so that it would launch them again.
-    fn means_somebody(&self, shown: &Credentials) -> bool {
-        match shown {
-            Credentials::Basic { name, .. } if self.principals.borrow().has(name) => true,
-            Credentials::Basic { .. } | Credentials::Bearer(_) => shown.token().is_some(),
-        }
-    }
-
     fn caller(&self, office: &Office, identity: Identity) -> Caller {
-        let acting = (identity.user, identity.groups);
+        let acting = (identity.user.clone(), identity.groups.clone());
         let client = self.clients.get(&acting).unwrap_or_else(|| {
             let client = (office.acting)(&acting.0, &acting.1);
             self.clients.put(acting, client.clone());
             client
         });
-        Caller {
-            principal: identity.principal,
-            namespace: identity.namespace,
-            client,
-        }
-    }
-
-    /// The identity that credentials prove; none if they are wrong.
-    async fn identify(
-        &self,
-        office: &Office,
-        shown: &Credentials,
-    ) -> Result<Option<Identity>, Unavailable> {
-        let before = self.known.get(shown);
-        if let Some((since, identity)) = &before
-            && since.elapsed() < FRESH
-        {
-            return Ok(Some(identity.clone()));
-        }
-        let now = Instant::now();
-        match (self.verify(office, shown).await, before) {
-            (Ok(Some(identity)), _) => {
-                self.known.put(shown.clone(), (now, identity.clone()));
-                Ok(Some(identity))
-            }
-            (Ok(None), _) => {
-                self.known.forget(shown);
-                Ok(None)
-            }
-            // A framework must not be thrown out because the cluster elects a leader.
-            (Err(_), Some((_, identity))) => Ok(Some(identity)),
-            (Err(unavailable), None) => Err(unavailable),
-        }
-    }
-
-    async fn verify(
-        &self,
-        office: &Office,
-        shown: &Credentials,
-    ) -> Result<Option<Identity>, Unavailable> {
-        let (name, secret) = match shown {
-            Credentials::Bearer(token) => return review(&office.client, token).await,
-            Credentials::Basic { name, secret } => (name, secret),
-        };
-        if let Some(account) = self.account(name, secret).await? {
-            return existing(&office.client, name, account).await;
-        }
-        let Some(token) = shown.token() else {
-            return Ok(None);
-        };
-        let reviewed = review(&office.client, token).await?;
-        Ok(reviewed.and_then(|identity| identity.named(name)))
-    }
-
-    /// The account of a principal, if this is its secret.
-    async fn account(&self, name: &str, secret: &str) -> Result<Option<Account>, Unavailable> {
-        let mut principals = self.principals.clone();
-        let listed = principals.wait_for(Principals::is_listed);
-        match tokio::time::timeout(PATIENCE, listed).await {
-            Ok(Ok(known)) => Ok(known.find(name, secret)),
-            Ok(Err(_)) | Err(_) => Err(Unavailable("the secrets are not known yet".to_owned())),
-        }
+        Caller::new(office, identity, client)
     }
 }
 
@@ -231,16 +125,18 @@ impl Identity {
         Self {
             principal: None,
             namespace: "default".to_owned(),
-            user: "mesos:local".to_owned(),
+            user: LOCAL_USER.to_owned(),
+            issued_at: None,
             groups: vec!["stoa:mesos-frameworks".to_owned()],
         }
     }
 
     /// A ServiceAccount, in the groups that its tokens have.
-    fn account(principal: &str, account: Account) -> Self {
+    fn account(principal: &str, account: Account, issued_at: Timestamp) -> Self {
         let Account { namespace, name } = account;
         Self {
             principal: Some(principal.to_owned()),
+            issued_at: Some(issued_at),
             user: format!("{PREFIX}{namespace}:{name}"),
             groups: vec![
                 "system:serviceaccounts".to_owned(),
@@ -261,6 +157,7 @@ impl Identity {
             namespace: namespace.to_owned(),
             user,
             groups,
+            issued_at: None,
         }
     }
 
@@ -273,59 +170,6 @@ impl Identity {
 
 /// What the names of ServiceAccounts begin with.
 const PREFIX: &str = "system:serviceaccount:";
-
-/// The identity of a principal whose account still exists.
-async fn existing(
-    client: &Client,
-    principal: &str,
-    account: Account,
-) -> Result<Option<Identity>, Unavailable> {
-    let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &account.namespace);
-    // What this server knows is new enough, and there is an answer also while nobody leads.
-    let params = GetParams::any();
-    match accounts.get_metadata_with(&account.name, &params).await {
-        Ok(_) => Ok(Some(Identity::account(principal, account))),
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// The user of a token; none if the token is wrong.
-async fn review(client: &Client, token: &str) -> Result<Option<Identity>, Unavailable> {
-    let review = TokenReview {
-        spec: TokenReviewSpec {
-            token: token.to_owned(),
-            ..TokenReviewSpec::default()
-        },
-        ..TokenReview::default()
-    };
-    let reviews: Api<TokenReview> = Api::all(client.clone());
-    let reviewed = reviews.create(&PostParams::default(), &review).await?;
-    let status = reviewed
-        .status
-        .filter(|status| status.authenticated == Some(true));
-    let user = status.and_then(|status| status.user);
-    Ok(user.and_then(|user| {
-        let name = user.username.filter(|name| !name.is_empty())?;
-        Some(Identity::user(name, user.groups.unwrap_or_default()))
-    }))
-}
-
-/// Keeps the principals as the API has them, until nobody needs them any more.
-async fn follow(client: Client, principals: watch::Sender<Principals>) {
-    let secrets = Api::<Secret>::all(client);
-    let secrets = Objects::chosen(secrets, format!("type={}", principals::TYPE));
-    let mut secrets = Follow::new(secrets, Backoff::doubling(20, PAUSE_MAX_MS));
-    loop {
-        tokio::select! {
-            () = principals.closed() => return,
-            change = secrets.next() => match change {
-                Ok(change) => principals.send_modify(|known| known.take(change)),
-                Err(error) => tracing::debug!(error = %chain(&error), "cannot follow the principals"),
-            }
-        }
-    }
-}
 
 fn unauthorized(why: &str, also: &str, realm: &str) -> Answer {
     let words = format!(

@@ -22,8 +22,9 @@ pub mod zk;
 
 pub mod edge;
 
-pub use edge::service::{Options, serve};
+pub use edge::service::{Options, paths, serve};
 pub use office::Office;
+pub use operator::operator_calls;
 
 /// The version that this API claims: clients decide by it what they may ask for.
 pub const VERSION: &str = "1.11.0";

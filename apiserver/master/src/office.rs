@@ -12,6 +12,10 @@ use crate::operator::Mirror;
 /// Makes a client that acts as this user, in these groups: their rights apply.
 pub type Acting = Arc<dyn Fn(&str, &[String]) -> Client + Send + Sync>;
 
+/// Returns whether a user in some groups may use a verb on a resource of `stoa.dev`, given by its plural, namespace and
+/// name. An empty namespace or name means all. It needs no leader.
+pub type Authorize = Arc<dyn Fn(&str, &[String], &str, &str, (&str, &str)) -> bool + Send + Sync>;
+
 /// What every request may need of its server.
 #[derive(Clone)]
 pub struct Office {
@@ -19,6 +23,8 @@ pub struct Office {
     pub client: Client,
     /// Acts as others.
     pub acting: Acting,
+    /// The API's authorizer.
+    pub authorize: Authorize,
     /// Name of this server.
     pub server: String,
     /// Where clients reach this endpoint.

@@ -1,7 +1,8 @@
 //! The operator API and the pages of Mesos's master: what operators and their tools ask of the cluster.
 //!
 //! Requests that read are answered from one picture of the cluster that all of them share (`board.rs`, kept up to
-//! date by `edge/mirror.rs`): polling costs the leader nothing. Requests that change something become one
+//! date by `edge/mirror.rs`): polling costs the leader nothing. `sight.rs` filters it for each caller.
+//! Requests that change something become one
 //! transaction with the caller's rights (`change.rs`).
 //!
 //! `call.rs` has the v1 API, `page.rs` the older pages, `event.rs` the events. Start reading at `read.rs`.
@@ -51,18 +52,29 @@ mod tests;
 
 use door::{Answer, Asked};
 
+pub use call::operator_calls;
 pub use edge::Mirror;
 pub(crate) use edge::perform::perform;
 
 use crate::callers::Caller;
 use crate::office::Office;
 
+/// The paths that take calls.
+const CALL_PATHS: [&str; 2] = ["/api/v1", "/api/v1/operator"];
+
+/// Every path of the operator API and the pages.
+pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
+    CALL_PATHS.into_iter().chain(page::paths())
+}
+
 /// Answers every request but those of frameworks.
 pub async fn answer(office: &Office, caller: &Caller, asked: &Asked) -> Answer {
     let path = place(&asked.path);
     let answered = match (browser::refuse(caller.principal.as_deref(), asked), path) {
         (Some(refusal), _) => Err(refusal),
-        (None, "api/v1" | "api/v1/operator") => call::answer(office, caller, asked).await,
+        (None, path) if CALL_PATHS.iter().any(|own| page::is_at(own, path)) => {
+            call::answer(office, caller, asked).await
+        }
         (None, path) => page::answer(office, caller, asked, path).await,
     };
     answered.unwrap_or_else(Answer::from)

@@ -84,6 +84,11 @@ impl Front {
         Self(context)
     }
 
+    /// The policy as this replica knows it now.
+    pub(crate) fn authorizer(&self) -> crate::authorize::Authorizer {
+        self.0.engine.authorizer()
+    }
+
     /// Answers a request: gives it an id, writes its audit record, and turns a panic into a 500.
     pub(crate) async fn answer(self, origin: Arc<Origin>, request: Request) -> Response {
         let context = &self.0;

@@ -1,5 +1,5 @@
 //! Puts the token of a service account into each Secret that is made for one, and deletes the Secret with its
-//! account.
+//! account. Binds logins that lack the uid of their account.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use crate::authn::claims::{Objects, Reference, keep};
 use crate::authn::issuer::Issuer;
 use crate::engine::Engine;
 use crate::pki::Authorities;
+use crate::special::secret::login;
 use crate::special::token;
 use crate::verbs::delete;
 use crate::world::World;
@@ -90,7 +91,12 @@ impl Tokens {
         let key = keys::object("", SECRETS, Some(namespace), name);
         let found = engine.store().view().get(&key);
         let found = found.map(|item| object::decode(&engine.vault().open(item)));
-        if found.is_none_or(|secret| token::account(&secret).is_none()) {
+        let is_due = |secret: &Value| {
+            token::account(secret)
+                .or(login::unbound_account(secret))
+                .is_some()
+        };
+        if !found.as_ref().is_some_and(is_due) {
             return Ok(());
         }
         let plan = |world: &mut World, context: &mut Context<'_>| {
@@ -98,6 +104,9 @@ impl Tokens {
                 return Ok(Vec::new());
             };
             let Some(account) = token::account(&secret) else {
+                if let Some(bound) = login::bound(world, &secret) {
+                    world.put(&key, bound);
+                }
                 return Ok(Vec::new());
             };
             let found = world.read(&keys::object("", ACCOUNTS, Some(namespace), account));

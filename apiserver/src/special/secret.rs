@@ -1,6 +1,8 @@
 //! The rules for the data of each type of Secret (kubernetes/kubernetes `pkg/apis/core/validation`,
 //! `ValidateSecret`).
 
+pub mod login;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use objects::status::Cause;

@@ -16,7 +16,7 @@ pub const TYPE: &str = "kubernetes.io/service-account-token";
 pub const NAME: &str = "kubernetes.io/service-account.name";
 
 /// Annotation with the uid of the account. The server adds it.
-const UID: &str = "kubernetes.io/service-account.uid";
+pub const UID: &str = "kubernetes.io/service-account.uid";
 
 /// How long a Secret waits for its account, which may come later in the same file. Kubernetes does not wait.
 const PATIENCE_S: i64 = 5;

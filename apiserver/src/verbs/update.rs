@@ -71,6 +71,7 @@ pub fn replace(
     judge::check(resource, &new, Some(old))?;
     if write.subresource.is_empty() {
         special::task::rights::check(write, context, &new, Some(old))?;
+        special::secret::login::admit(world, write, context, &mut new, Some(old))?;
         special::pool::check(world, resource, &new, Some(old))?;
     }
     warnings.extend(hooks::validate(world, write, context, &new, Some(old))?);

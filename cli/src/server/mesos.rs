@@ -23,10 +23,13 @@ pub(super) async fn serve(
         Some(listen) => Some(bind("--mesos-zk-listen", listen).await?),
         None => None,
     };
-    let acting = handle.clone();
+    let (acting, policy) = (handle.clone(), handle.clone());
     let options = master::Options {
         client: handle.client(),
         acting: Arc::new(move |name, groups| acting.acting(name, groups)),
+        authorize: Arc::new(move |user, groups, verb, plural, object| {
+            policy.allows(user, groups, verb, plural, object)
+        }),
         server: args.name.clone(),
         advertise: advertised(args, &listener),
         zookeeper,

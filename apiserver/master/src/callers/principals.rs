@@ -1,9 +1,11 @@
 //! The principals and their secrets, as the API's Secrets name them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::hint::black_box;
 
 use client::Change;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 
 /// The type of the Secrets that may be principals.
@@ -11,6 +13,24 @@ pub(super) const TYPE: &str = "kubernetes.io/basic-auth";
 
 /// The annotation that names the ServiceAccount. A Secret without it is none of ours, such as one for Git.
 pub(super) const ACCOUNT: &str = "kubernetes.io/service-account.name";
+
+/// The annotation in which the server records the uid of the account.
+const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+
+/// The annotation in which the server records when the password was written.
+const ISSUED_AT: &str = "stoa.dev/login-issued-at";
+
+/// Most former logins that are remembered.
+const FORMER_MAX: usize = 4_096;
+
+/// What a password stands for.
+#[derive(Clone, Debug)]
+pub(super) struct Login {
+    pub(super) account: Account,
+    /// None until the account exists.
+    pub(super) account_uid: Option<String>,
+    pub(super) issued_at: Timestamp,
+}
 
 /// A ServiceAccount.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,12 +46,15 @@ pub(super) struct Principals {
     /// What the list has named so far, while one is read.
     listing: Option<BTreeSet<(String, String)>>,
     is_listed: bool,
+    /// Digests of the names and secrets of logins that were changed or deleted, newest first.
+    former: VecDeque<u64>,
+    hasher: RandomState,
 }
 
 struct Principal {
     name: Vec<u8>,
     secret: Vec<u8>,
-    account: String,
+    login: Login,
 }
 
 impl Principals {
@@ -49,13 +72,15 @@ impl Principals {
                 if let Some(listing) = &mut self.listing {
                     listing.insert(place.clone());
                 }
-                match principal(secret) {
+                let replaced = match principal(secret) {
                     Some(principal) => self.known.insert(place, principal),
                     None => self.known.remove(&place),
                 };
+                self.retire(replaced);
             }
             Change::Gone(secret) => {
-                self.known.remove(&place(&secret));
+                let removed = self.known.remove(&place(&secret));
+                self.retire(removed);
             }
             Change::Synced(_) => {
                 if let Some(listing) = self.listing.take() {
@@ -72,18 +97,33 @@ impl Principals {
         known.any(|known| known.name == name.as_bytes())
     }
 
-    /// The account of the principal that has this name and this secret. Several namespaces may have principals of one
-    /// name: the secret tells them apart.
-    pub(super) fn find(&self, name: &str, secret: &str) -> Option<Account> {
+    /// Whether this server has seen a login with this name and secret end.
+    pub(super) fn had(&self, name: &str, secret: &str) -> bool {
+        let digest = self.hasher.hash_one((name.as_bytes(), secret.as_bytes()));
+        self.former.contains(&digest)
+    }
+
+    /// The logins with this name and this secret, oldest first. Several namespaces may have principals of one name: the
+    /// secret tells them apart. If that is the same too, only the namespace that had it first counts.
+    pub(super) fn find(&self, name: &str, secret: &str) -> Vec<Login> {
         let named = self
             .known
-            .iter()
-            .filter(|(_, known)| known.name == name.as_bytes());
-        let mut right = named.filter(|(_, known)| is_same(&known.secret, secret.as_bytes()));
-        right.next().map(|((namespace, _), known)| Account {
-            namespace: namespace.clone(),
-            name: known.account.clone(),
-        })
+            .values()
+            .filter(|known| known.name == name.as_bytes());
+        let matching = named.filter(|known| is_same(&known.secret, secret.as_bytes()));
+        let mut logins: Vec<Login> = matching.map(|known| known.login.clone()).collect();
+        logins.sort_by_key(|login| login.issued_at);
+        let first = logins.first().map(|login| login.account.namespace.clone());
+        logins.retain(|login| Some(&login.account.namespace) == first.as_ref());
+        logins
+    }
+
+    fn retire(&mut self, principal: Option<Principal>) {
+        if let Some(Principal { name, secret, .. }) = principal {
+            self.former.truncate(FORMER_MAX - 1);
+            self.former
+                .push_front(self.hasher.hash_one((name.as_slice(), secret.as_slice())));
+        }
     }
 }
 
@@ -95,16 +135,31 @@ fn place(secret: &Secret) -> (String, String) {
 
 /// The principal that a Secret describes. None without a name, a secret or an account.
 fn principal(secret: Secret) -> Option<Principal> {
-    let account = secret.metadata.annotations?.remove(ACCOUNT)?;
+    let mut annotations = secret.metadata.annotations?;
+    let account = Account {
+        namespace: secret.metadata.namespace?,
+        name: annotations
+            .remove(ACCOUNT)
+            .filter(|name| !name.is_empty())?,
+    };
+    // Logins that an older release stored do not have the annotation.
+    let issued_at = annotations
+        .get(ISSUED_AT)
+        .and_then(|time| time.parse().ok());
+    let created_at = secret.metadata.creation_timestamp.map(|time| time.0);
     let mut data = secret.data?;
     let mut field = |name: &str| data.remove(name).map(|value| value.0);
-    let principal = Principal {
+    Some(Principal {
         name: field("username")?,
-        secret: field("password")?,
-        account,
-    };
-    let is_whole = !principal.secret.is_empty() && !principal.account.is_empty();
-    is_whole.then_some(principal)
+        secret: field("password").filter(|secret| !secret.is_empty())?,
+        login: Login {
+            account,
+            account_uid: annotations
+                .remove(ACCOUNT_UID)
+                .filter(|uid| !uid.is_empty()),
+            issued_at: issued_at.or(created_at).unwrap_or_default(),
+        },
+    })
 }
 
 /// Compares secrets in a time that does not tell where they differ.
@@ -128,6 +183,10 @@ mod tests {
             "data": {"username": "c3Bhcms=", "password": password},
         }))
         .unwrap()
+    }
+
+    fn found_in(known: &Principals, name: &str, secret: &str) -> Option<Account> {
+        known.find(name, secret).pop().map(|login| login.account)
     }
 
     fn account(namespace: &str, name: &str) -> Account {
@@ -157,7 +216,7 @@ mod tests {
             ("flink", "one", None),
         ];
         for (name, secret, found) in table {
-            assert_eq!(known.find(name, secret), found, "{name} {secret}");
+            assert_eq!(found_in(&known, name, secret), found, "{name} {secret}");
         }
         assert!(known.has("spark") && !known.has("flink"));
     }
@@ -168,24 +227,24 @@ mod tests {
         let old = secret("a", "s", "b25l", "first");
         known.take(Change::Item(old.clone()));
         known.take(Change::Item(secret("a", "s", "dHdv", "first")));
-        assert_eq!(known.find("spark", "one"), None);
-        assert!(known.find("spark", "two").is_some());
+        assert_eq!(found_in(&known, "spark", "one"), None);
+        assert!(found_in(&known, "spark", "two").is_some());
         // Without its annotation it is no principal any more.
         let mut bare = old.clone();
         bare.metadata.annotations = None;
         known.take(Change::Item(bare));
-        assert_eq!(known.find("spark", "two"), None);
+        assert_eq!(found_in(&known, "spark", "two"), None);
         known.take(Change::Item(old.clone()));
         known.take(Change::Gone(old.clone()));
-        assert_eq!(known.find("spark", "one"), None);
+        assert_eq!(found_in(&known, "spark", "one"), None);
         // A new list does not name it.
         known.take(Change::Item(old));
         known.take(Change::Reset);
         assert!(
-            known.find("spark", "one").is_some(),
+            found_in(&known, "spark", "one").is_some(),
             "it holds until the list is read"
         );
         known.take(Change::Synced("2".to_owned()));
-        assert_eq!(known.find("spark", "one"), None);
+        assert_eq!(found_in(&known, "spark", "one"), None);
     }
 }

@@ -47,6 +47,15 @@ pub(super) async fn perform(
 ) -> Answer {
     let at = Desktop { desk, caller, line };
     let body = check::body(call);
+    // These two write a status, with the server's own client.
+    let permitted = match check::kind(call) {
+        "MESSAGE" => caller.require("patch", "tasks", ""),
+        "TEARDOWN" => caller.require("delete", "frameworks", &line.framework),
+        _ => Ok(()),
+    };
+    if let Err(why) = permitted {
+        return text(StatusCode::FORBIDDEN, why);
+    }
     let done = match check::kind(call) {
         "ACCEPT" => at.accept(body).await,
         "DECLINE" => at.decline(&ids(&body["offer_ids"]), seconds(body)).await,

@@ -19,8 +19,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::now_ms;
 use super::objects::{Shelf, code};
+use super::{now_ms, subscribe};
+use crate::callers::Caller;
 use crate::scheduler::events;
 use crate::scheduler::session::{Out, Session, Windows};
 
@@ -49,7 +50,7 @@ pub struct Line {
     /// `Mesos-Stream-Id`.
     pub stream: String,
     /// Who subscribed.
-    pub principal: Option<String>,
+    pub caller: Caller,
     format: Format,
     session: Mutex<Session>,
     feed: Feed,
@@ -82,7 +83,7 @@ pub(super) struct Opening {
     pub(super) namespace: String,
     pub(super) framework: String,
     pub(super) stream: String,
-    pub(super) principal: Option<String>,
+    pub(super) caller: Caller,
     pub(super) format: Format,
     pub(super) info: Value,
 }
@@ -95,7 +96,7 @@ impl Line {
             namespace: opening.namespace,
             framework: opening.framework,
             stream: opening.stream,
-            principal: opening.principal,
+            caller: opening.caller,
             format: opening.format,
             feed,
             chores,
@@ -163,9 +164,16 @@ impl Line {
         if self.over.is_cancelled() {
             return;
         }
+        if !self.is_permitted() {
+            return self.close();
+        }
         let message = wire::encode(Message::SchedulerEvent, self.format, event);
         // A closed stream is noticed by whoever runs it.
         _ = self.feed.send(Bytes::from(wire::record(&message)));
+    }
+
+    fn is_permitted(&self) -> bool {
+        subscribe::authorize(&self.caller, &self.framework).is_ok()
     }
 
     /// Ends the stream with an error, in favour of another.
@@ -174,7 +182,7 @@ impl Line {
         self.over.cancel();
     }
 
-    /// Ends the stream without a word: the framework asked for it.
+    /// Ends the stream without an error event, after which many clients would not subscribe again.
     pub fn close(&self) {
         self.over.cancel();
         self.feed.close();
@@ -233,13 +241,14 @@ pub(super) async fn run(
     // It ends with the line, once everything is written that was asked for.
     tokio::spawn(work(
         Shelf::new(client.clone(), &line.namespace),
-        client.clone(),
-        line.namespace.clone(),
+        Api::namespaced(line.caller.client.clone(), &line.namespace),
+        Api::namespaced(client.clone(), &line.namespace),
         chores,
     ));
     tokio::select! {
         () = line.feed.closed() => {}
         () = stop.cancelled() => {}
+        () = line.caller.access_ended(|| line.is_permitted()) => line.close(),
         () = follow(&line, &windows, &client) => {}
     }
     let was_ended = line.over.is_cancelled();
@@ -360,9 +369,12 @@ impl Addresses {
 }
 
 /// Performs the writes that the session asks for, several at a time.
-async fn work(shelf: Shelf, client: Client, namespace: String, mut chores: mpsc::Receiver<Chore>) {
-    let tasks: Api<Task> = Api::namespaced(client.clone(), &namespace);
-    let frameworks: Api<Framework> = Api::namespaced(client, &namespace);
+async fn work(
+    shelf: Shelf,
+    tasks: Api<Task>,
+    frameworks: Api<Framework>,
+    mut chores: mpsc::Receiver<Chore>,
+) {
     let mut running = FuturesUnordered::new();
     loop {
         tokio::select! {

@@ -138,11 +138,14 @@ pub(crate) fn read(asked: &Asked, message: Message) -> Result<(Value, Format), A
 /// A call other than SUBSCRIBE, of a framework that has to be connected.
 async fn called(desk: &Arc<Desk>, caller: &Caller, asked: &Asked, call: &Value) -> Answer {
     let id = check::framework(call).unwrap_or_default();
+    if let Err(why) = subscribe::authorize(caller, id) {
+        return text(StatusCode::FORBIDDEN, why);
+    }
     let line = desk.line(&caller.namespace, id);
     let Some(line) = line.filter(|line| line.stands()) else {
         return absent(desk, caller, id).await;
     };
-    if line.principal != caller.principal {
+    if line.caller.principal != caller.principal {
         let why = format!("Authenticated principal does not match that of framework {id}");
         return text(StatusCode::BAD_REQUEST, why);
     }

@@ -1,5 +1,6 @@
 //! Listens for Mesos's clients.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::presence;
 use super::scheduler::{self, Desk};
 use crate::callers::Callers;
-use crate::office::{Acting, Office};
+use crate::office::{Acting, Authorize, Office};
 use crate::{operator, zk};
 
 /// Realm of everything but the scheduler API.
@@ -34,6 +35,8 @@ pub struct Options {
     pub client: Client,
     /// Acts as others.
     pub acting: Acting,
+    /// The API's authorizer.
+    pub authorize: Authorize,
     /// Name of this server.
     pub server: String,
     /// Where others reach the endpoint, if not at the address that it listens at.
@@ -52,6 +55,14 @@ impl std::fmt::Debug for Options {
     }
 }
 
+/// Every path that is served. All but the scheduler API's are also served below `/master` and with `.json` appended.
+/// The name of a role follows `/quota/`.
+#[must_use]
+pub fn paths() -> Vec<&'static str> {
+    let paths: BTreeSet<_> = operator::paths().chain([SCHEDULER]).collect();
+    paths.into_iter().collect()
+}
+
 /// Serves Mesos's clients until told to stop.
 ///
 /// # Errors
@@ -63,6 +74,7 @@ pub async fn serve(
 ) -> std::io::Result<()> {
     let office = Office {
         acting: options.acting,
+        authorize: options.authorize,
         server: options.server,
         address: match options.advertise {
             Some(address) => address,

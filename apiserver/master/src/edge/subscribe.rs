@@ -82,7 +82,7 @@ pub(super) async fn subscribe(
                 namespace: caller.namespace.clone(),
                 framework: id,
                 stream,
-                principal: caller.principal.clone(),
+                caller,
                 format,
                 info,
             };
@@ -107,6 +107,15 @@ pub(super) async fn subscribe(
     }
 }
 
+/// Checks the permissions that a subscription and its calls need. The server then reads the framework's objects and
+/// records its connection and acknowledgements with its own client: no user may write those statuses.
+pub(super) fn authorize(caller: &Caller, framework: &str) -> Result<(), String> {
+    caller.require("update", "frameworks", framework)?;
+    caller.require("watch", "frameworks", framework)?;
+    caller.require("watch", "tasks", "")?;
+    caller.require("watch", "offers", "")
+}
+
 /// Writes the framework and its new stream. Answers its id.
 async fn enter(
     office: &Office,
@@ -128,6 +137,8 @@ async fn enter(
             "Framework ID '{id}' is none of this cluster: leave it out to get a new one"
         )));
     }
+    authorize(caller, &id)
+        .map_err(|why| Refusal::Told(format!("Not authorized to subscribe: {why}")))?;
     info["id"] = json!({"value": id});
     let mut tries = 0;
     loop {
@@ -155,7 +166,7 @@ async fn enter(
     }
     // Only now: whoever may have no framework makes no pools either.
     for pool in framework::pools(&check::roles(info)) {
-        ensure_pool(office, &pool).await?;
+        ensure_pool(office, caller, &pool).await?;
     }
     connect(office, &caller.namespace, &id, stream, true).await?;
     Ok(id)
@@ -181,8 +192,8 @@ fn check_known(known: &Framework, info: &Value) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Roles are there as soon as somebody names them.
-async fn ensure_pool(office: &Office, name: &str) -> Result<(), Refusal> {
+/// Creates the pool of a role if the caller may. Otherwise the framework gets no offers for it, and its status says why.
+async fn ensure_pool(office: &Office, caller: &Caller, name: &str) -> Result<(), Refusal> {
     let pools: Api<ResourcePool> = Api::all(office.client.clone());
     let levels = name
         .match_indices('.')
@@ -192,6 +203,19 @@ async fn ensure_pool(office: &Office, name: &str) -> Result<(), Refusal> {
         if pools.get_metadata_opt(level).await?.is_some() {
             continue;
         }
+        // The role `*` always exists in Mesos, and local programs belong to whoever runs the server.
+        let creator = if level == names::EVERYBODY || caller.is_local() {
+            &office.client
+        } else if caller.may("create", "resourcepools", ("", "")) {
+            &caller.client
+        } else {
+            tracing::info!(
+                pool = level,
+                ?caller,
+                "a framework names a pool that it may not create"
+            );
+            return Ok(());
+        };
         let pool = ResourcePool {
             metadata: ObjectMeta {
                 name: Some(level.to_owned()),
@@ -203,7 +227,10 @@ async fn ensure_pool(office: &Office, name: &str) -> Result<(), Refusal> {
             },
             status: None,
         };
-        match pools.create(&PostParams::default(), &pool).await {
+        match Api::all(creator.clone())
+            .create(&PostParams::default(), &pool)
+            .await
+        {
             Ok(_) => {}
             Err(error) if code(&error) == 409 => {}
             Err(error) => return Err(error.into()),
@@ -362,7 +389,9 @@ pub(super) async fn update(caller: &Caller, office: &Office, call: &Value) -> An
         return door::text(code, why);
     }
     for pool in framework::pools(&check::roles(info)) {
-        if let Err(Refusal::Told(why) | Refusal::Later(why)) = ensure_pool(office, &pool).await {
+        if let Err(Refusal::Told(why) | Refusal::Later(why)) =
+            ensure_pool(office, caller, &pool).await
+        {
             return door::text(StatusCode::SERVICE_UNAVAILABLE, why);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! `edge/mirror.rs` keeps it up to date. A reader takes a copy, which costs next to nothing and never changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -36,6 +36,8 @@ pub(crate) struct Board {
     pub(crate) offers: Arc<Shelf<Offer>>,
     /// Reservations.
     pub(crate) reservations: Arc<Shelf<Reservation>>,
+    /// In a board that lacks some tasks: the agents that run any. They must not be shown as drained.
+    pub(crate) busy_agents: Arc<BTreeSet<String>>,
 }
 
 /// A kind whose objects the board keeps.
@@ -110,13 +112,6 @@ impl Board {
         };
         let pool = card.pool.clone().or_else(first);
         pool.unwrap_or_else(|| mesos::names::EVERYBODY.to_owned())
-    }
-
-    /// The framework that is shown under this id.
-    pub(crate) fn framework(&self, id: &str) -> Option<(&Key, &Framework)> {
-        let mut all = self.frameworks.iter();
-        let found = all.find(|(key, framework)| id_of(key, framework) == id);
-        found.map(|(key, framework)| (key, &**framework))
     }
 
     /// The agent of this name.

@@ -1,5 +1,7 @@
 //! `POST /api/v1`: judges a call in the order in which Mesos does, and hands it on.
 
+use std::collections::BTreeSet;
+
 use door::{Answer, Asked, text};
 use http::{Method, StatusCode};
 use mesos::wire::{self, Format, Message};
@@ -15,7 +17,6 @@ use super::metrics;
 use super::read::{self, View};
 use super::refusal::Refusal;
 use super::sheet::Sheet;
-use super::sight::Sight;
 use crate::callers::Caller;
 use crate::office::Office;
 
@@ -78,6 +79,36 @@ const READS: [(&str, Write); 12] = [
     }),
 ];
 
+/// The call that opens the event stream.
+const SUBSCRIBE: &str = "SUBSCRIBE";
+
+/// Makes the body of a response.
+type FixedBody = fn(&Facts) -> Value;
+
+/// Calls whose responses do not depend on the cluster.
+const FIXED: [(&str, FixedBody); 5] = [
+    ("GET_HEALTH", |_| json!({"healthy": true})),
+    ("GET_VERSION", |_| json!({"version_info": Facts::version()})),
+    ("GET_LOGGING_LEVEL", |_| json!({"level": 0})),
+    ("GET_MASTER", Facts::get_master),
+    ("GET_FLAGS", |facts| {
+        let flags = facts.flags().into_iter();
+        let flags = flags.map(|(name, value)| json!({"name": name, "value": value}));
+        json!({"flags": flags.collect::<Vec<_>>()})
+    }),
+];
+
+/// The type of every call of the operator API.
+#[must_use]
+pub fn operator_calls() -> Vec<String> {
+    let reads = READS
+        .map(|(kind, _)| kind)
+        .into_iter()
+        .chain(FIXED.map(|(kind, _)| kind));
+    let all: BTreeSet<&str> = reads.chain(WITH_BODY).chain([SUBSCRIBE]).collect();
+    all.into_iter().map(str::to_owned).collect()
+}
+
 /// Answers a call.
 pub(crate) async fn answer(
     office: &Office,
@@ -94,8 +125,8 @@ pub(crate) async fn answer(
     })?;
     let kind = call["type"].as_str().unwrap_or_default();
     let body = &call[kind.to_ascii_lowercase()];
-    if kind == "SUBSCRIBE" {
-        return subscribe(office, Sight::of(caller).await?, format).await;
+    if kind == SUBSCRIBE {
+        return subscribe(office, caller, format).await;
     }
     let facts = facts(office);
     if let Some(value) = fixed(kind, &facts) {
@@ -103,14 +134,16 @@ pub(crate) async fn answer(
         return Ok(packed(format.media(), Coding::Plain, bytes.into()));
     }
     if let Some((kind, write)) = READS.iter().find(|(own, _)| *own == kind).copied() {
-        let (sight, coding) = (Sight::of(caller).await?, Coding::of(asked));
-        let name = format!("{kind} {format:?} {coding:?} {sight:?}");
-        let page = office.mirror.page(&office.client, name, move |board| {
-            let mut sheet = Sheet::new(Message::MasterResponse, format);
-            sheet.field("type", &kind.into());
-            write(&View::new(board, &sight), &facts, &mut sheet);
-            coding.pack(sheet.end())
-        });
+        let coding = Coding::of(asked);
+        let name = format!("{kind} {format:?} {coding:?}");
+        let page = office
+            .mirror
+            .page(&office.client, caller, &name, move |board| {
+                let mut sheet = Sheet::new(Message::MasterResponse, format);
+                sheet.field("type", &kind.into());
+                write(&View::new(board), &facts, &mut sheet);
+                coding.pack(sheet.end())
+            });
         return Ok(packed(format.media(), coding, page.await?));
     }
     change(office, caller, kind, body).await
@@ -160,20 +193,8 @@ pub(crate) fn judge(content_type: Option<&str>, body: &[u8]) -> Result<Value, Re
 
 /// Answers that do not depend on the cluster.
 fn fixed(kind: &str, facts: &Facts) -> Option<Value> {
-    let body = match kind {
-        "GET_HEALTH" => json!({"healthy": true}),
-        "GET_VERSION" => json!({"version_info": Facts::version()}),
-        "GET_LOGGING_LEVEL" => json!({"level": 0}),
-        "GET_MASTER" => facts.get_master(),
-        "GET_FLAGS" => {
-            let flags = facts.flags();
-            let flags = flags
-                .iter()
-                .map(|(name, value)| json!({"name": name, "value": value}));
-            json!({"flags": flags.collect::<Vec<_>>()})
-        }
-        _ => return None,
-    };
+    let (_, body) = FIXED.iter().find(|(own, _)| *own == kind)?;
+    let body = body(facts);
     Some(json!({"type": kind, kind.to_ascii_lowercase(): body}))
 }
 

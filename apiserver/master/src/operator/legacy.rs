@@ -51,8 +51,7 @@ pub(crate) fn summary(view: &View<'_>, facts: &Facts, query: &Query, sheet: &mut
     });
     let nothing = Sum::default();
     let all = view.board.frameworks.iter();
-    let live =
-        all.filter(|(key, framework)| view.sight.reaches(&key.0) && !message::is_over(framework));
+    let live = all.filter(|(_, framework)| !message::is_over(framework));
     sheet.rows("frameworks", live, |sheet, (key, framework)| {
         let sum = view.tally.frameworks.get(&(key.0.as_str(), key.1.as_str()));
         let sum = sum.unwrap_or(&nothing);
@@ -110,7 +109,7 @@ pub(crate) fn frameworks(view: &View<'_>, _: &Facts, query: &Query, sheet: &mut 
         let all = view.board.frameworks.iter().filter_map(|(key, framework)| {
             let id = super::board::id_of(key, framework);
             let is_asked = wanted.is_none_or(|wanted| wanted == id);
-            let is_seen = view.sight.reaches(&key.0) && message::is_over(framework) == over;
+            let is_seen = message::is_over(framework) == over;
             (is_asked && is_seen).then_some((id, key, framework))
         });
         sheet.rows(name, all, |sheet, (id, key, framework)| {
@@ -122,7 +121,9 @@ pub(crate) fn frameworks(view: &View<'_>, _: &Facts, query: &Query, sheet: &mut 
             let own = tasks
                 .iter()
                 .skip(first)
-                .take_while(|(_, card)| card.framework_id == id);
+                .take_while(|(_, card)| card.framework_id == id)
+                // Another namespace may have a framework of the same id.
+                .filter(|(task, _)| task.0 == key.0);
             for (name, stage) in [
                 ("tasks", Stage::Live),
                 ("unreachable_tasks", Stage::Unreachable),

@@ -122,9 +122,6 @@ fn frameworks(view: &View<'_>, set: &mut impl FnMut(&str, f64)) {
         } else {
             disconnected += 1;
         }
-        if !view.sight.reaches(&key.0) {
-            continue;
-        }
         let info = message::framework_info(key, framework);
         let name = info["name"].as_str().unwrap_or_default();
         // A slash would look like another part of the name.

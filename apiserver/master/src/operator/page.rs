@@ -6,6 +6,7 @@ use http::{HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::answer::{Coding, not_allowed, packed};
+use super::board::Board;
 use super::call::change;
 use super::change::maintenance;
 use super::edge::facts;
@@ -16,7 +17,6 @@ use super::query::Query;
 use super::read::{self, View};
 use super::refusal::Refusal;
 use super::sheet::Sheet;
-use super::sight::Sight;
 use crate::callers::Caller;
 use crate::office::Office;
 
@@ -32,19 +32,145 @@ const WELCOME: &str = "This is Stoa, which answers Apache Mesos's API here.\n\n\
 
 /// Pages that show the cluster.
 const PAGES: [(&str, legacy::Write); 8] = [
-    ("state", legacy::state),
-    ("state-summary", legacy::summary),
-    ("slaves", legacy::slaves),
-    ("frameworks", legacy::frameworks),
-    ("tasks", legacy::tasks),
-    ("roles", legacy::roles),
-    ("quota", |view, _, _, sheet| {
+    ("/state", legacy::state),
+    ("/state-summary", legacy::summary),
+    ("/slaves", legacy::slaves),
+    ("/frameworks", legacy::frameworks),
+    ("/tasks", legacy::tasks),
+    ("/roles", legacy::roles),
+    ("/quota", |view, _, _, sheet| {
         sheet.fields(&read::quotas(view.board))
     }),
-    ("metrics/snapshot", |view, facts, _, sheet| {
+    ("/metrics/snapshot", |view, facts, _, sheet| {
         sheet.fields(&json!(metrics::all(view, facts)));
     }),
 ];
+
+/// What one of the short pages shows.
+#[derive(Clone, Copy)]
+enum ShortPage {
+    Text(&'static str),
+    Redirect,
+    Server(fn(&Facts) -> Value),
+    Cluster(fn(&Board, &Facts) -> Value),
+    File,
+}
+
+const SHORT_PAGES: [(&str, ShortPage); 12] = [
+    ("/", ShortPage::Text(WELCOME)),
+    ("/health", ShortPage::Text("")),
+    ("/redirect", ShortPage::Redirect),
+    ("/version", ShortPage::Server(|_| Facts::version())),
+    (
+        "/flags",
+        ShortPage::Server(|facts| json!({"flags": facts.flags()})),
+    ),
+    (
+        "/weights",
+        ShortPage::Cluster(|board, _| read::weights(board).into()),
+    ),
+    (
+        "/maintenance/schedule",
+        ShortPage::Cluster(|board, _| maintenance::schedule(board)),
+    ),
+    (
+        "/maintenance/status",
+        ShortPage::Cluster(|board, facts| maintenance::status(board, facts.now)),
+    ),
+    ("/files/debug", ShortPage::Server(|_| json!({}))),
+    ("/files/browse", ShortPage::File),
+    ("/files/read", ShortPage::File),
+    ("/files/download", ShortPage::File),
+];
+
+/// Where a form has the arguments of its call.
+#[derive(Clone, Copy)]
+enum FormBody {
+    Empty,
+    FrameworkId,
+    /// An agent, and a list in the parameter of this name.
+    Resources(&'static str),
+    Json,
+    /// JSON that becomes this field of the call.
+    JsonField(&'static str),
+    /// The rest of the path is a role.
+    RoleInPath,
+}
+
+/// Requests that change something: method, path, and the call of the v1 API that they stand for.
+const FORMS: [(&str, &str, &str, FormBody); 13] = [
+    ("POST", "/teardown", "TEARDOWN", FormBody::FrameworkId),
+    (
+        "POST",
+        "/reserve",
+        "RESERVE_RESOURCES",
+        FormBody::Resources("resources"),
+    ),
+    (
+        "POST",
+        "/unreserve",
+        "UNRESERVE_RESOURCES",
+        FormBody::Resources("resources"),
+    ),
+    (
+        "POST",
+        "/create-volumes",
+        "CREATE_VOLUMES",
+        FormBody::Resources("volumes"),
+    ),
+    (
+        "POST",
+        "/destroy-volumes",
+        "DESTROY_VOLUMES",
+        FormBody::Resources("volumes"),
+    ),
+    (
+        "PUT",
+        "/weights",
+        "UPDATE_WEIGHTS",
+        FormBody::JsonField("weight_infos"),
+    ),
+    (
+        "POST",
+        "/quota",
+        "SET_QUOTA",
+        FormBody::JsonField("quota_request"),
+    ),
+    ("DELETE", "/quota/", "REMOVE_QUOTA", FormBody::RoleInPath),
+    (
+        "POST",
+        "/maintenance/schedule",
+        "UPDATE_MAINTENANCE_SCHEDULE",
+        FormBody::JsonField("schedule"),
+    ),
+    ("POST", "/machine/down", "START_MAINTENANCE", FormBody::Json),
+    ("POST", "/machine/up", "STOP_MAINTENANCE", FormBody::Json),
+    (
+        "POST",
+        "/logging/toggle",
+        "SET_LOGGING_LEVEL",
+        FormBody::Empty,
+    ),
+    (
+        "GET",
+        "/logging/toggle",
+        "SET_LOGGING_LEVEL",
+        FormBody::Empty,
+    ),
+];
+
+/// The paths of all pages and forms.
+pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
+    let pages = PAGES.map(|(path, _)| path).into_iter();
+    pages
+        .chain(SHORT_PAGES.map(|(path, _)| path))
+        .chain(FORMS.map(|(_, path, ..)| path))
+}
+
+/// Whether `path`, given without slashes at its ends, is that of a table's row.
+pub(crate) fn is_at(row: &str, path: &str) -> bool {
+    row.strip_prefix('/') == Some(path)
+}
 
 /// Answers a path, given without slashes at its ends.
 pub(crate) async fn answer(
@@ -57,43 +183,38 @@ pub(crate) async fn answer(
     if let Some((kind, body)) = form(&asked.method, path, &asked.body) {
         return change(office, caller, kind, &body?).await;
     }
-    if let Some((name, write)) = PAGES.iter().find(|(own, _)| *own == path).copied() {
+    if let Some((name, write)) = PAGES.iter().find(|(own, _)| is_at(own, path)).copied() {
         if asked.method != Method::GET {
             return Ok(not_allowed(methods(path), asked));
         }
-        let (sight, coding) = (Sight::of(caller).await?, Coding::of(asked));
-        let name = format!("{name} {query:?} {coding:?} {sight:?}");
+        let coding = Coding::of(asked);
+        let name = format!("{name} {query:?} {coding:?}");
         let (facts, asks) = (facts(office), query.clone());
-        let page = office.mirror.page(&office.client, name, move |board| {
-            let mut sheet = Sheet::page();
-            write(&View::new(board, &sight), &facts, &asks, &mut sheet);
-            coding.pack(called(&asks, sheet.end()))
-        });
+        let page = office
+            .mirror
+            .page(&office.client, caller, &name, move |board| {
+                let mut sheet = Sheet::page();
+                write(&View::new(board), &facts, &asks, &mut sheet);
+                coding.pack(called(&asks, sheet.end()))
+            });
         return Ok(packed(media(&query), coding, page.await?));
     }
-    let shown = match path {
-        "" => return Ok(text(StatusCode::OK, WELCOME)),
-        "health" => return Ok(text(StatusCode::OK, "")),
-        "redirect" => return Ok(redirect(office, asked)),
-        "version" => Facts::version(),
-        "flags" => json!({"flags": facts(office).flags()}),
-        "weights" => read::weights(&office.mirror.board(&office.client).await?).into(),
-        "maintenance/schedule" => {
-            maintenance::schedule(&office.mirror.board(&office.client).await?)
+    let Some((_, page)) = SHORT_PAGES.into_iter().find(|(own, _)| is_at(own, path)) else {
+        let message = format!("No page '{}' here", asked.path);
+        return Err(Refusal::new(StatusCode::NOT_FOUND, message));
+    };
+    let shown = match page {
+        ShortPage::Text(words) => return Ok(text(StatusCode::OK, words)),
+        ShortPage::Redirect => return Ok(redirect(office, asked)),
+        ShortPage::Server(show) => show(&facts(office)),
+        ShortPage::Cluster(show) => {
+            let board = office.mirror.visible(&office.client, caller).await?;
+            show(&board, &facts(office))
         }
-        "maintenance/status" => {
-            let board = office.mirror.board(&office.client).await?;
-            maintenance::status(&board, facts(office).now)
-        }
-        "files/debug" => json!({}),
-        "files/browse" | "files/read" | "files/download" => {
+        ShortPage::File => {
             let file = query.get("path").filter(|path| !path.is_empty());
             let file = file.ok_or_else(|| Refusal::bad("Expecting 'path=value' in query.\n"))?;
             return change(office, caller, "READ_FILE", &json!({"path": file})).await;
-        }
-        _ => {
-            let message = format!("No page '{}' here", asked.path);
-            return Err(Refusal::new(StatusCode::NOT_FOUND, message));
         }
     };
     if asked.method != Method::GET {
@@ -154,45 +275,27 @@ fn form(method: &Method, path: &str, body: &[u8]) -> Option<Form> {
             ))
         })
     };
-    let resources = || {
+    let resources = |name: &str| {
         let agent = field("slaveId")?;
-        let name = if path.ends_with("volumes") {
-            "volumes"
-        } else {
-            "resources"
-        };
         let list: Value = serde_json::from_str(&field(name)?)
             .map_err(|error| Refusal::bad(format!("Error in parsing '{name}': {error}")))?;
         Ok(json!({"agent_id": {"value": agent}, "resources": list}))
     };
-    let role = path.strip_prefix("quota/");
-    Some(match (method.as_str(), path) {
-        ("POST", "teardown") => (
-            "TEARDOWN",
-            field("frameworkId").map(|id| json!({"framework_id": {"value": id}})),
-        ),
-        ("POST", "reserve") => ("RESERVE_RESOURCES", resources()),
-        ("POST", "unreserve") => ("UNRESERVE_RESOURCES", resources()),
-        ("POST", "create-volumes") => ("CREATE_VOLUMES", resources()),
-        ("POST", "destroy-volumes") => ("DESTROY_VOLUMES", resources()),
-        ("PUT", "weights") => (
-            "UPDATE_WEIGHTS",
-            whole().map(|list| json!({"weight_infos": list})),
-        ),
-        ("POST", "quota") => (
-            "SET_QUOTA",
-            whole().map(|request| json!({"quota_request": request})),
-        ),
-        ("DELETE", _) if role.is_some() => ("REMOVE_QUOTA", Ok(json!({"role": role}))),
-        ("POST", "maintenance/schedule") => (
-            "UPDATE_MAINTENANCE_SCHEDULE",
-            whole().map(|schedule| json!({"schedule": schedule})),
-        ),
-        ("POST", "machine/down") => ("START_MAINTENANCE", whole()),
-        ("POST", "machine/up") => ("STOP_MAINTENANCE", whole()),
-        ("POST", "logging/toggle") | ("GET", "logging/toggle") => {
-            ("SET_LOGGING_LEVEL", Ok(json!({})))
-        }
-        _ => return None,
+    let mut forms = FORMS
+        .into_iter()
+        .filter(|(own, ..)| method.as_str() == *own);
+    forms.find_map(|(_, own, kind, arguments)| {
+        let call = match arguments {
+            FormBody::RoleInPath => Ok(json!({"role": path.strip_prefix(own.strip_prefix('/')?)?})),
+            _ if !is_at(own, path) => return None,
+            FormBody::Empty => Ok(json!({})),
+            FormBody::FrameworkId => {
+                field("frameworkId").map(|id| json!({"framework_id": {"value": id}}))
+            }
+            FormBody::Resources(name) => resources(name),
+            FormBody::Json => whole(),
+            FormBody::JsonField(name) => whole().map(|value| json!({name: value})),
+        };
+        Some((kind, call))
     })
 }

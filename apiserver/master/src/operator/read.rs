@@ -9,35 +9,27 @@ use super::card::{Card, Stage};
 use super::message;
 use super::quota;
 use super::sheet::Sheet;
-use super::sight::Sight;
 use super::tally::{Sum, Tally};
 
 /// What one answer is made from.
 #[derive(Debug)]
 pub(crate) struct View<'a> {
-    /// The cluster.
+    /// What the caller may see of the cluster.
     pub(crate) board: &'a Board,
     /// Its sums.
     pub(crate) tally: Tally<'a>,
-    /// What the caller may see of it.
-    pub(crate) sight: &'a Sight,
 }
 
 impl<'a> View<'a> {
     /// The cluster as this caller sees it.
-    pub(crate) fn new(board: &'a Board, sight: &'a Sight) -> Self {
+    pub(crate) fn new(board: &'a Board) -> Self {
         let tally = Tally::of(board);
-        Self {
-            board,
-            tally,
-            sight,
-        }
+        Self { board, tally }
     }
 
     /// Tasks and executors that the caller sees.
     pub(crate) fn cards(&self) -> impl Iterator<Item = (&'a Key, &'a Card)> {
-        let all = self.board.tasks.iter().map(|(key, card)| (key, &**card));
-        all.filter(move |(key, _)| self.sight.reaches(&key.0))
+        self.board.tasks.iter().map(|(key, card)| (key, &**card))
     }
 
     /// Tasks of one stage.
@@ -100,9 +92,7 @@ pub(crate) fn frameworks(view: &View<'_>, sheet: &mut Sheet) {
     let nothing = Sum::default();
     for (name, over) in [("frameworks", false), ("completed_frameworks", true)] {
         let all = view.board.frameworks.iter();
-        let seen = all.filter(|(key, framework)| {
-            view.sight.reaches(&key.0) && message::is_over(framework) == over
-        });
+        let seen = all.filter(|(_, framework)| message::is_over(framework) == over);
         let shown = seen.map(|(key, framework)| {
             let sum = view.tally.frameworks.get(&(key.0.as_str(), key.1.as_str()));
             message::framework(key, framework, sum.unwrap_or(&nothing))

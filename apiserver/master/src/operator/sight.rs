@@ -1,81 +1,97 @@
-//! What a caller may see: frameworks and tasks of the whole cluster, or those of their own namespace.
+//! What a caller may see. Every page, call and event stream of the operator API is made from a board that was filtered
+//! here, with the permissions that the API demands for the same objects.
 
-use client::Refused;
-use k8s_openapi::api::authorization::v1::{
-    ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
-};
-use kube::api::{Api, PostParams};
-use manifests::kinds::GROUP;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use super::refusal::Refusal;
-use crate::callers::Caller;
+use super::board::{Board, KINDS, Kept, Shelf};
+use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
 
-/// Which namespaces a caller sees. Agents and roles are shown to everybody.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Sight {
-    /// All of them.
-    Cluster,
-    /// This one.
-    Namespace(String),
-}
+/// The kinds that a caller may read, each with a namespace. An empty namespace means all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Sight(BTreeSet<(&'static str, String)>);
 
 impl Sight {
-    /// What this caller sees: everything, if they may list tasks everywhere.
-    ///
-    /// # Errors
-    /// 503 while nobody can tell. A page that lacks most tasks would look like a cluster that lost them.
-    pub(crate) async fn of(caller: &Caller) -> Result<Self, Refusal> {
-        Ok(if may(caller, "list", "tasks", None).await? {
-            Self::Cluster
-        } else {
-            Self::Namespace(caller.namespace.clone())
-        })
+    /// What `may` allows of this board. It gets a plural and a namespace.
+    pub(crate) fn of(board: &Board, may: impl Fn(&str, &str) -> bool) -> Self {
+        let mut namespaces = BTreeSet::new();
+        namespaces.extend(namespaces_of(&board.frameworks));
+        namespaces.extend(namespaces_of(&board.tasks));
+        namespaces.extend(namespaces_of(&board.offers));
+        namespaces.extend(namespaces_of(&board.reservations));
+        let mut grants = BTreeSet::new();
+        for plural in KINDS {
+            if may(plural, "") {
+                grants.insert((plural, String::new()));
+            } else if ![Agent::PLURAL, ResourcePool::PLURAL].contains(&plural) {
+                let allowed = namespaces.iter().filter(|namespace| may(plural, namespace));
+                grants.extend(allowed.map(|namespace| (plural, (*namespace).to_owned())));
+            }
+        }
+        Self(grants)
     }
 
-    /// Whether the namespace is seen. Objects of the whole cluster are, always.
-    pub(crate) fn reaches(&self, namespace: &str) -> bool {
-        match self {
-            Self::Cluster => true,
-            Self::Namespace(own) => namespace.is_empty() || own == namespace,
+    /// Whether `may` still allows all of it.
+    pub(crate) fn holds(&self, may: impl Fn(&str, &str) -> bool) -> bool {
+        self.0
+            .iter()
+            .all(|(plural, namespace)| may(plural, namespace))
+    }
+
+    /// Whether objects of this kind in this namespace are seen.
+    pub(crate) fn reaches(&self, plural: &'static str, namespace: &str) -> bool {
+        let has = |namespace: &str| self.0.contains(&(plural, namespace.to_owned()));
+        has("") || has(namespace)
+    }
+
+    /// Adds a kind in a namespace.
+    pub(crate) fn extend(&mut self, plural: &'static str, namespace: &str) {
+        self.0.insert((plural, namespace.to_owned()));
+    }
+
+    /// The board without the objects that the caller may not see.
+    pub(crate) fn filter(&self, board: &Board) -> Board {
+        let mut busy_agents = BTreeSet::new();
+        if self.reaches(Agent::PLURAL, "") && !self.reaches(Task::PLURAL, "") {
+            let active = board
+                .tasks
+                .values()
+                .filter(|card| card.is_task() && card.state.is_active());
+            busy_agents.extend(active.map(|card| card.agent.clone()));
         }
+        Board {
+            frameworks: self.visible::<Framework>(&board.frameworks),
+            tasks: self.visible::<Task>(&board.tasks),
+            agents: self.visible::<Agent>(&board.agents),
+            pools: self.visible::<ResourcePool>(&board.pools),
+            offers: self.visible::<Offer>(&board.offers),
+            reservations: self.visible::<Reservation>(&board.reservations),
+            busy_agents: Arc::new(busy_agents),
+        }
+    }
+
+    fn visible<K: Kept>(&self, objects: &Arc<Shelf<K::Card>>) -> Arc<Shelf<K::Card>> {
+        if self.reaches(K::PLURAL, "") {
+            return Arc::clone(objects);
+        }
+        let grants = self.0.iter().filter(|(plural, _)| *plural == K::PLURAL);
+        let visible = grants.flat_map(|(_, namespace)| {
+            let rest = objects.range((namespace.clone(), String::new())..);
+            rest.take_while(move |(key, _)| key.0 == *namespace)
+        });
+        Arc::new(
+            visible
+                .map(|(key, object)| (key.clone(), Arc::clone(object)))
+                .collect(),
+        )
     }
 }
 
-/// Whether the caller may do this to objects of ours: to all, or to the one with this namespace and name.
-///
-/// # Errors
-/// 503 while nobody can tell.
-pub(crate) async fn may(
-    caller: &Caller,
-    verb: &str,
-    plural: &str,
-    object: Option<(&str, &str)>,
-) -> Result<bool, Refusal> {
-    let text = |text: &str| Some(text.to_owned());
-    let attributes = ResourceAttributes {
-        group: text(GROUP),
-        resource: text(plural),
-        verb: text(verb),
-        namespace: object.and_then(|(namespace, _)| text(namespace)),
-        name: object.and_then(|(_, name)| text(name)),
-        ..ResourceAttributes::default()
-    };
-    let review = SelfSubjectAccessReview {
-        spec: SelfSubjectAccessReviewSpec {
-            resource_attributes: Some(attributes),
-            ..SelfSubjectAccessReviewSpec::default()
-        },
-        ..SelfSubjectAccessReview::default()
-    };
-    let api: Api<SelfSubjectAccessReview> = Api::all(caller.client.clone());
-    let reviewed = api.create(&PostParams::default(), &review).await;
-    match reviewed.map_err(Refused::from) {
-        Ok(review) => Ok(review.status.is_some_and(|status| status.allowed)),
-        // Who may not even ask may do nothing.
-        Err(Refused::Status(denial)) if matches!(denial.code, 401 | 403) => Ok(false),
-        Err(refused) => Err(Refusal::later(format!(
-            "This server cannot tell now what you may do: {}",
-            client::chain(&refused)
-        ))),
-    }
+/// The namespaces that have objects, in one lookup each.
+fn namespaces_of<T>(objects: &Shelf<T>) -> impl Iterator<Item = &str> {
+    let firsts = std::iter::successors(objects.keys().next(), |(namespace, _)| {
+        let mut later = objects.range((format!("{namespace}\0"), String::new())..);
+        later.next().map(|(key, _)| key)
+    });
+    firsts.map(|(namespace, _)| namespace.as_str())
 }

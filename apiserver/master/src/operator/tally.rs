@@ -27,6 +27,8 @@ pub(crate) struct Sum<'a> {
     pub(crate) members: Vec<String>,
     /// The offers that stand.
     pub(crate) offers: Vec<(&'a str, &'a Offer)>,
+    /// True for an agent that runs tasks which the board may lack.
+    is_known_busy: bool,
 }
 
 impl Sum<'_> {
@@ -37,7 +39,7 @@ impl Sum<'_> {
 
     /// True while a task runs.
     pub(crate) fn is_busy(&self) -> bool {
-        self.states.keys().any(|state| state.is_active())
+        self.is_known_busy || self.states.keys().any(|state| state.is_active())
     }
 
     fn count(&mut self, card: &Card) {
@@ -85,6 +87,9 @@ impl<'a> Tally<'a> {
         }
         for (key, card) in board.tasks.iter() {
             tally.task(key, card);
+        }
+        for agent in board.busy_agents.iter() {
+            tally.agents.entry(agent).or_default().is_known_busy = true;
         }
         for (key, offer) in board.offers.iter() {
             tally.offer(key, offer);

@@ -130,9 +130,9 @@ fn facts() -> Facts {
 }
 
 /// `GET_STATE` in this format, read back.
-fn state(board: &Board, sight: &Sight, format: Format) -> Value {
+fn state(board: &Board, format: Format) -> Value {
     let mut sheet = Sheet::new(Message::MasterResponse, format);
     sheet.field("type", &"GET_STATE".into());
-    read::state(&View::new(board, sight), &mut sheet);
+    read::state(&View::new(board), &mut sheet);
     wire::decode(Message::MasterResponse, format, &sheet.end()).unwrap()
 }

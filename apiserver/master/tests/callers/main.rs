@@ -1,6 +1,9 @@
 //! Who calls, asked of a real API server: principals, tokens, and programs of this machine.
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
+mod fixture;
+mod tenants;
+
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,10 +132,13 @@ async fn callers_are_known_by_principals_tokens_and_processes() {
     let led = leadership.wait_for(|now| now.local);
     drop(tokio::time::timeout(PATIENCE, led).await.unwrap().unwrap());
 
-    let acting = handle.clone();
+    let (acting, policy) = (handle.clone(), handle.clone());
     let office = Office {
         client: handle.client(),
         acting: Arc::new(move |name, groups| acting.acting(name, groups)),
+        authorize: Arc::new(move |user, groups, verb, plural, object| {
+            policy.allows(user, groups, verb, plural, object)
+        }),
         server: "s1".to_owned(),
         address: loopback,
         cluster: "c".to_owned(),

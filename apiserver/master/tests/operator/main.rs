@@ -26,11 +26,7 @@ struct Desk {
 
 impl Desk {
     fn new(office: &Office, user: &str, group: &str) -> Self {
-        let caller = Caller {
-            principal: Some(user.to_owned()),
-            namespace: "default".to_owned(),
-            client: (office.acting)(user, &[group.to_owned()]),
-        };
+        let caller = Caller::authenticated(office, user, &[group.to_owned()]);
         Self {
             office: office.clone(),
             caller,
@@ -131,10 +127,13 @@ async fn operators_see_and_change_the_cluster() {
     let led = leadership.wait_for(|now| now.local);
     drop(timeout(PATIENCE, led).await.unwrap().unwrap());
 
-    let acting = handle.clone();
+    let (acting, policy) = (handle.clone(), handle.clone());
     let office = Office {
         client: handle.client(),
         acting: Arc::new(move |name, groups| acting.acting(name, groups)),
+        authorize: Arc::new(move |user, groups, verb, plural, object| {
+            policy.allows(user, groups, verb, plural, object)
+        }),
         server: "s1".to_owned(),
         address: "127.0.0.1:5050".parse().unwrap(),
         cluster: "m1".to_owned(),

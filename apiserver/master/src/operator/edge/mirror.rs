@@ -17,8 +17,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::page::Pages;
 use super::stream::News;
+use crate::callers::Caller;
 use crate::operator::board::{Board, KINDS, Kept, key};
 use crate::operator::refusal::Refusal;
+use crate::operator::sight::Sight;
 
 /// Events that a subscriber may be behind. One that is further behind is cut.
 const BACKLOG: usize = 16_384;
@@ -75,11 +77,20 @@ impl Default for Mirror {
 }
 
 impl Mirror {
-    /// The cluster as it is now.
+    /// What the caller may list of the cluster.
     ///
     /// # Errors
     /// 503 while it is not known yet.
-    pub(crate) async fn board(&self, client: &Client) -> Result<Board, Refusal> {
+    pub(crate) async fn visible(&self, client: &Client, caller: &Caller) -> Result<Board, Refusal> {
+        let board = self.board(client).await?;
+        Ok(listable(&board, caller).filter(&board))
+    }
+
+    /// The whole cluster as it is now: for planning changes, never for a response.
+    ///
+    /// # Errors
+    /// 503 while it is not known yet.
+    pub(super) async fn board(&self, client: &Client) -> Result<Board, Refusal> {
         self.ready(client).await?;
         Ok(self.lock().board.clone())
     }
@@ -88,7 +99,7 @@ impl Mirror {
     ///
     /// # Errors
     /// 503 while it is not known yet.
-    pub(crate) async fn listen(
+    pub(super) async fn listen(
         &self,
         client: &Client,
     ) -> Result<(Board, broadcast::Receiver<Arc<News>>), Refusal> {
@@ -107,18 +118,21 @@ impl Mirror {
             .map_or(0, broadcast::Sender::receiver_count)
     }
 
-    /// A page that all who ask for it at the same time share.
+    /// A page of what the caller may list. Concurrent callers with the same permissions share it.
     ///
     /// # Errors
     /// 503 while the cluster is not known yet, or too much is being sent.
     pub(crate) async fn page(
         &self,
         client: &Client,
-        name: String,
+        caller: &Caller,
+        name: &str,
         write: impl FnOnce(&Board) -> Vec<u8> + Send + 'static,
     ) -> Result<Bytes, Refusal> {
-        self.ready(client).await?;
+        let sight = listable(&self.board(client).await?, caller);
+        let name = format!("{name} {sight:?}");
         let board = || self.lock().board.clone();
+        let write = move |board: &Board| write(&sight.filter(board));
         self.0.pages.get(name, board, write).await
     }
 
@@ -250,7 +264,7 @@ impl Mirror {
         let event = state.board.put::<K>(key, card, heard);
         if let (Some(event), Some(news)) = (event, self.0.news.get()) {
             // Fails only if the last listener has just left.
-            _ = news.send(Arc::new(News::new(namespace, event)));
+            _ = news.send(Arc::new(News::new(K::PLURAL, namespace, event)));
         }
     }
 
@@ -272,6 +286,12 @@ impl Mirror {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn listable(board: &Board, caller: &Caller) -> Sight {
+    Sight::of(board, |plural, namespace| {
+        caller.may("list", plural, (namespace, ""))
+    })
 }
 
 fn version(text: Option<&str>) -> u64 {

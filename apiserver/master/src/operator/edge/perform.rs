@@ -15,12 +15,11 @@ use tokio::time::sleep;
 use super::now;
 use crate::callers::Caller;
 use crate::office::Office;
-use crate::operator::board::Board;
+use crate::operator::board::{Board, Key, id_of};
 use crate::operator::change::{agents, maintenance, pools, reservations};
 use crate::operator::message::{id, is_over};
 use crate::operator::quota::{self, Objection, Wanted};
 use crate::operator::refusal::Refusal;
-use crate::operator::sight::may;
 
 /// How long a change may be without an outcome.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -54,6 +53,16 @@ pub(crate) async fn perform(
         board: office.mirror.board(&office.client).await?,
     };
     let (board, agent, namespace) = (&at.board, id(&body["agent_id"]), caller.namespace.as_str());
+    // Plans and their errors reveal the objects that they are made from.
+    match kind {
+        "TEARDOWN" => {}
+        "RESERVE_RESOURCES" => at.require_either(["create", "patch"], "reservations")?,
+        "UNRESERVE_RESOURCES" => at.require_either(["delete", "patch"], "reservations")?,
+        "UPDATE_WEIGHTS" | "UPDATE_QUOTA" | "SET_QUOTA" | "REMOVE_QUOTA" => {
+            at.require("list", "resourcepools", ("", ""))?
+        }
+        _ => at.require("list", "agents", ("", ""))?,
+    }
     let operations = match kind {
         "TEARDOWN" => return at.teardown(id(&body["framework_id"])).await,
         "DRAIN_AGENT" => return at.drain(agent, agents::Drain::read(body)?).await,
@@ -97,10 +106,59 @@ pub(crate) async fn perform(
 }
 
 impl Desk<'_> {
+    fn require(&self, verb: &str, plural: &str, object: (&str, &str)) -> Result<(), Refusal> {
+        self.caller
+            .require_in(verb, plural, object)
+            .map_err(Refusal::forbidden)
+    }
+
+    /// Requires one of two verbs in the caller's namespace.
+    fn require_either(&self, [first, second]: [&str; 2], plural: &str) -> Result<(), Refusal> {
+        let own = (self.caller.namespace.as_str(), "");
+        self.require(second, plural, own)
+            .or_else(|_denied| self.require(first, plural, own))
+    }
+
+    /// The live framework of this id: the one in the caller's namespace, or else the only one that the caller may know
+    /// of. `NAMESPACE:ID` selects among several.
+    fn framework(&self, id: &str) -> Result<(&Key, &Framework), Refusal> {
+        let known = self.board.frameworks.iter().filter(|(key, framework)| {
+            let may = |verb, name| self.caller.may(verb, "frameworks", (&key.0, name));
+            let is_named =
+                id_of(key, framework) == id || id.split_once(':') == Some((&key.0, &key.1));
+            is_named && (may("list", "") || may("delete", &key.1))
+        });
+        let (own, others): (Vec<_>, Vec<_>) =
+            known.partition(|(key, _)| key.0 == self.caller.namespace);
+        let mut found = if own.is_empty() { others } else { own };
+        found.retain(|(_, framework)| !is_over(framework));
+        match found.as_slice() {
+            [] => {
+                self.require_either(["delete", "list"], "frameworks")?;
+                Err(Refusal::bad("No framework found with specified ID"))
+            }
+            [(key, framework)] => Ok((key, framework)),
+            [_, _, ..] => Err(Refusal::conflict(format!(
+                "Several namespaces have a framework '{id}': name one as NAMESPACE:{id}"
+            ))),
+        }
+    }
+
     /// Writes all of it, or nothing.
     async fn write(&self, guards: Vec<Guard>, operations: Vec<Operation>) -> Result<(), Refusal> {
         if operations.is_empty() {
             return Ok(());
+        }
+        // The API checks again, but would name the object, and does not confine local programs.
+        for Operation { target, verb, .. } in &operations {
+            let verb = match verb {
+                Verb::Create => "create",
+                Verb::Update => "update",
+                Verb::Patch | Verb::Apply => "patch",
+                Verb::Delete => "delete",
+            };
+            let namespace = target.namespace.as_deref().unwrap_or_default();
+            self.require(verb, &target.resource, (namespace, &target.name))?;
         }
         let kinds = operations
             .iter()
@@ -134,7 +192,17 @@ impl Desk<'_> {
     ) -> Result<StatusCode, Refusal> {
         let (mut board, mut tries) = (self.board.clone(), 1);
         loop {
-            let operations = plan(&board)?;
+            let operations = plan(&board).map_err(|refusal| {
+                // The amounts in the message include what other namespaces use.
+                if refusal.code == StatusCode::CONFLICT
+                    && !self.caller.may("list", "agents", ("", ""))
+                {
+                    return Refusal::conflict(
+                        "The agent has too little free capacity, or less than that is reserved",
+                    );
+                }
+                refusal
+            })?;
             let guards = reservations::unchanged(&board, &operations);
             match self.write(guards, operations).await {
                 Err(refusal) if refusal.code == StatusCode::CONFLICT && tries < TRIES => tries += 1,
@@ -152,6 +220,11 @@ impl Desk<'_> {
         force: &Value,
         old: bool,
     ) -> Result<Vec<Operation>, Refusal> {
+        for one in wanted {
+            let pool = ("", one.pool.as_str());
+            self.require("create", "resourcepools", pool)
+                .or_else(|_denied| self.require("patch", "resourcepools", pool))?;
+        }
         let objection = quota::objection(&self.board, wanted).filter(|_| *force != true);
         match objection {
             None => Ok(pools::quotas(&self.board, wanted)),
@@ -165,28 +238,15 @@ impl Desk<'_> {
 
     /// Ends a framework for good. The controllers stop its tasks.
     async fn teardown(&self, framework: &str) -> Result<StatusCode, Refusal> {
-        let known = self.board.framework(framework);
-        let live = known.filter(|(_, known)| !is_over(known));
-        let Some(((namespace, name), known)) = live else {
-            return Err(Refusal::bad("No framework found with specified ID"));
-        };
+        let ((namespace, name), known) = self.framework(framework)?;
+        self.require("delete", "frameworks", (namespace, name))?;
         if known.spec.mesos.is_none() {
             return Err(Refusal::bad(format!(
                 "Framework '{framework}' does not speak Mesos's API: `stoa delete framework {name} -n \
                  {namespace}` ends it"
             )));
         }
-        if !may(
-            self.caller,
-            "delete",
-            "frameworks",
-            Some((namespace.as_str(), name.as_str())),
-        )
-        .await?
-        {
-            let message = format!("You may not delete framework '{name}' in '{namespace}'");
-            return Err(Refusal::forbidden(message));
-        }
+        // No user may write the status; the permission to delete stands for it.
         let frameworks: Api<Framework> = Api::namespaced(self.office.client.clone(), namespace);
         let patch = json!({"status": {"endedAt": MicroTime(now())}});
         let patch = Patch::Merge(&patch);

@@ -1,6 +1,6 @@
 //! The event stream of the operator API.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio::time::{Instant, interval_at};
 
+use crate::callers::Caller;
 use crate::office::Office;
 use crate::operator::board::Board;
 use crate::operator::event::heartbeat;
@@ -24,9 +25,10 @@ use crate::scheduler::events::HEARTBEAT_S;
 /// Subscribers of one server, as many as Mesos has.
 const SUBSCRIBERS: usize = 1_000;
 
-/// An event for all who see its namespace. It is encoded once for each format.
+/// An event for all who may watch its object. It is encoded once for each format.
 #[derive(Debug)]
 pub(crate) struct News {
+    plural: &'static str,
     namespace: String,
     event: Value,
     json: OnceLock<Bytes>,
@@ -34,9 +36,10 @@ pub(crate) struct News {
 }
 
 impl News {
-    /// An event about an object of this namespace.
-    pub(crate) const fn new(namespace: String, event: Value) -> Self {
+    /// An event about an object of this kind and namespace.
+    pub(crate) const fn new(plural: &'static str, namespace: String, event: Value) -> Self {
         Self {
+            plural,
             namespace,
             event,
             json: OnceLock::new(),
@@ -58,10 +61,50 @@ fn record(event: &Value, format: Format) -> Bytes {
     wire::record(&message).into()
 }
 
+/// The reader of one stream.
+struct Subscriber {
+    caller: Caller,
+    /// What it has been shown. The stream ends when it loses the permission for any of that.
+    sight: Mutex<Sight>,
+}
+
+/// What becomes of an event.
+enum Delivery {
+    Send,
+    Skip,
+    /// The subscriber has lost the permission, and would miss the event.
+    End,
+}
+
+impl Subscriber {
+    fn is_permitted(&self) -> bool {
+        let sight = self.sight.lock().unwrap_or_else(PoisonError::into_inner);
+        sight.holds(|plural, namespace| may_watch(&self.caller, plural, namespace))
+    }
+
+    fn delivery(&self, event: &News) -> Delivery {
+        let mut sight = self.sight.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_allowed = may_watch(&self.caller, event.plural, &event.namespace);
+        match (is_allowed, sight.reaches(event.plural, &event.namespace)) {
+            (true, true) => Delivery::Send,
+            (true, false) => {
+                sight.extend(event.plural, &event.namespace);
+                Delivery::Send
+            }
+            (false, true) => Delivery::End,
+            (false, false) => Delivery::Skip,
+        }
+    }
+}
+
+fn may_watch(caller: &Caller, plural: &str, namespace: &str) -> bool {
+    caller.may("watch", plural, (namespace, ""))
+}
+
 /// `SUBSCRIBE`: the whole state, and then what happens.
 pub(crate) async fn subscribe(
     office: &Office,
-    sight: Sight,
+    caller: &Caller,
     format: Format,
 ) -> Result<Answer, Refusal> {
     if office.mirror.listeners() >= SUBSCRIBERS {
@@ -71,11 +114,21 @@ pub(crate) async fn subscribe(
     let (board, news) = office.mirror.listen(&office.client).await?;
     let (feed, body) = door::feed(FeedLimits::default());
     let mirror = office.mirror.clone();
+    let seen = Sight::of(&board, |plural, namespace| {
+        may_watch(caller, plural, namespace)
+    });
+    let subscriber = Subscriber {
+        caller: caller.clone(),
+        sight: Mutex::new(seen.clone()),
+    };
     tokio::spawn(async move {
-        let seen = sight.clone();
-        let first = mirror.once(board, move |board| subscribed(board, &seen, format));
+        let first = mirror.once(board, move |board| subscribed(&seen.filter(board), format));
         match first.await {
-            Ok(first) => tell(feed, first, news, sight, format).await,
+            Ok(first) => tokio::select! {
+                biased;
+                () = subscriber.caller.access_ended(|| subscriber.is_permitted()) => {}
+                () = tell(feed, first, news, &subscriber, format) => {}
+            },
             // The stream ends, and the client comes again.
             Err(refusal) => tracing::debug!(why = refusal.message, "a subscriber is sent away"),
         }
@@ -95,7 +148,7 @@ async fn tell(
     feed: Feed,
     first: Bytes,
     mut news: broadcast::Receiver<Arc<News>>,
-    sight: Sight,
+    subscriber: &Subscriber,
     format: Format,
 ) {
     // The first heartbeat follows at once: some clients handle a record only when the next begins.
@@ -114,8 +167,11 @@ async fn tell(
             () = feed.closed() => return,
             _ = beats.tick() => beat.clone(),
             heard = news.recv() => match heard {
-                Ok(news) if sight.reaches(&news.namespace) => news.record(format),
-                Ok(_) => continue,
+                Ok(news) => match subscriber.delivery(&news) {
+                    Delivery::Send => news.record(format),
+                    Delivery::Skip => continue,
+                    Delivery::End => return,
+                },
                 // It missed something, so it has to begin anew.
                 Err(_) => return,
             },
@@ -127,11 +183,11 @@ async fn tell(
 }
 
 /// `SUBSCRIBED`.
-fn subscribed(board: &Board, sight: &Sight, format: Format) -> Vec<u8> {
+fn subscribed(board: &Board, format: Format) -> Vec<u8> {
     let mut sheet = Sheet::new(Message::MasterEvent, format);
     sheet.field("type", &"SUBSCRIBED".into());
     sheet.enter("subscribed");
-    read::state(&View::new(board, sight), &mut sheet);
+    read::state(&View::new(board), &mut sheet);
     sheet.field("heartbeat_interval_seconds", &json!(f64::from(HEARTBEAT_S)));
     sheet.leave();
     wire::record(&sheet.end())

@@ -74,7 +74,7 @@ fn pages_have_their_names_with_and_without_master() {
 #[test]
 fn the_state_is_the_same_in_both_formats() {
     let board = cluster();
-    let json = state(&board, &Sight::Cluster, Format::Json);
+    let json = state(&board, Format::Json);
     let state = &json["get_state"];
     let tasks = &state["get_tasks"];
     assert_eq!(ids(&tasks["tasks"], "/task_id/value"), ["own.1", "1", "2"]);
@@ -110,7 +110,7 @@ fn the_state_is_the_same_in_both_formats() {
     assert_eq!(agents["agents"][0]["pid"], "slave(1)@10.0.0.5:7000");
     assert_eq!(ids(&agents["recovered_agents"], "/id/value"), ["a2"]);
 
-    let protobuf = super::state(&board, &Sight::Cluster, Format::Protobuf);
+    let protobuf = super::state(&board, Format::Protobuf);
     let tasks = &protobuf["get_state"]["get_tasks"];
     assert_eq!(ids(&tasks["tasks"], "/task_id/value"), ["own.1", "1", "2"]);
     assert_eq!(protobuf["type"], "GET_STATE");
@@ -126,18 +126,18 @@ fn long_lists_in_protobuf_are_one_list() {
     for n in 0..250 {
         put::<Task>(&mut board, task(&format!("x{n}"), "Running", &json!([])));
     }
-    let state = state(&board, &Sight::Cluster, Format::Protobuf);
+    let state = state(&board, Format::Protobuf);
     let tasks = state["get_state"]["get_tasks"]["tasks"].as_array().unwrap();
     assert_eq!(tasks.len(), 253);
 }
 
 #[test]
 fn who_may_not_see_everything_sees_their_own() {
-    let state = state(
-        &cluster(),
-        &Sight::Namespace("other".to_owned()),
-        Format::Json,
-    );
+    let board = cluster();
+    let sight = Sight::of(&board, |plural, namespace| {
+        plural == "agents" || namespace == "other"
+    });
+    let state = state(&sight.filter(&board), Format::Json);
     let state = &state["get_state"];
     assert_eq!(ids(&state["get_tasks"]["tasks"], "/name"), [""; 0]);
     assert_eq!(

@@ -7,12 +7,7 @@ use crate::operator::{legacy, metrics};
 fn page(write: legacy::Write, query: &str) -> Value {
     let (board, query) = (cluster(), Query::read(query));
     let mut sheet = Sheet::page();
-    write(
-        &View::new(&board, &Sight::Cluster),
-        &facts(),
-        &query,
-        &mut sheet,
-    );
+    write(&View::new(&board), &facts(), &query, &mut sheet);
     serde_json::from_slice(&sheet.end()).unwrap()
 }
 
@@ -152,7 +147,7 @@ fn the_rest_is_as_tools_expect() {
 #[test]
 fn metrics_have_mesos_names() {
     let board = cluster();
-    let figures = metrics::all(&View::new(&board, &Sight::Cluster), &facts());
+    let figures = metrics::all(&View::new(&board), &facts());
     for (name, wanted) in [
         ("master/elected", 1.0),
         ("master/uptime_secs", 60.0),

@@ -1,0 +1,250 @@
+//! An API server with its Mesos endpoint, and two tenants.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use apiserver::{Handle, Options, Service};
+use http::Request;
+use kube::Client;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{PATIENCE, basic, send};
+
+pub(crate) const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+pub(crate) const STOA: &str = "/apis/stoa.dev/v1";
+pub(crate) const FRAMEWORK_ROLE: &str = "stoa:mesos-frameworks";
+
+pub(crate) struct Cluster {
+    pub(crate) handle: Handle,
+    address: SocketAddr,
+    _stop: DropGuard,
+    _dir: tempfile::TempDir,
+}
+
+/// A response that is being read.
+pub(crate) struct Response {
+    socket: TcpStream,
+    pub(crate) text: String,
+}
+
+impl Response {
+    /// Reads until the text holds `wanted`. Returns false if the response ends first.
+    pub(crate) async fn until(&mut self, wanted: &str) -> bool {
+        let mut buffer = [0; 4096];
+        while !self.text.contains(wanted) {
+            let read = timeout(PATIENCE, self.socket.read(&mut buffer)).await;
+            let length = read.expect(&self.text).unwrap();
+            if length == 0 {
+                return false;
+            }
+            self.text += &String::from_utf8_lossy(&buffer[..length]);
+        }
+        true
+    }
+
+    /// Reads to the end.
+    pub(crate) async fn end(mut self) -> String {
+        assert!(!self.until("\0").await);
+        self.text
+    }
+
+    pub(crate) async fn code(self) -> u16 {
+        self.end().await[9..12].parse().unwrap()
+    }
+}
+
+impl Cluster {
+    /// The namespaces `team-a` and `team-b` each have the account `bot`, which may run frameworks, and its login.
+    pub(crate) async fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let loopback = "127.0.0.1:0".parse().unwrap();
+        let options = Options {
+            data_dir: dir.path().join("data"),
+            listen: loopback,
+            peer_listen: loopback,
+            ..Options::default()
+        };
+        let (service, handle) = Service::start(options).await.unwrap();
+        let stop = CancellationToken::new();
+        tokio::spawn(service.run(stop.clone()));
+        let mut leadership = handle.leadership();
+        let led = leadership.wait_for(|now| now.local);
+        drop(timeout(PATIENCE, led).await.unwrap().unwrap());
+        let (acting, policy) = (handle.clone(), handle.clone());
+        let options = master::Options {
+            client: handle.client(),
+            acting: Arc::new(move |name, groups| acting.acting(name, groups)),
+            authorize: Arc::new(move |user, groups, verb, plural, object| {
+                policy.allows(user, groups, verb, plural, object)
+            }),
+            server: "s1".to_owned(),
+            advertise: None,
+            zookeeper: None,
+            tls: None,
+        };
+        let listener = TcpListener::bind(loopback).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(master::serve(listener, options, stop.clone()));
+        let cluster = Self {
+            handle,
+            address,
+            _stop: stop.drop_guard(),
+            _dir: dir,
+        };
+        for team in ["team-a", "team-b"] {
+            cluster.create("/api/v1/namespaces", &named(team)).await;
+            cluster
+                .create(&core(team, "serviceaccounts"), &named("bot"))
+                .await;
+            cluster.bind(team, FRAMEWORK_ROLE, team).await;
+            cluster
+                .create(&core(team, "secrets"), &login("login", team, "password"))
+                .await;
+            // Until the login is known, its requests pass as those of a local program.
+            cluster.until_code(&authorization(team, "wrong"), 401).await;
+        }
+        cluster
+    }
+
+    pub(crate) async fn send(&self, method: &str, path: &str, body: &Value) -> Value {
+        send(&self.handle.client(), method, path, body).await
+    }
+
+    pub(crate) async fn create(&self, path: &str, body: &Value) -> Value {
+        self.send("POST", path, body).await
+    }
+
+    pub(crate) async fn delete(&self, path: &str) {
+        self.send("DELETE", path, &json!({})).await;
+    }
+
+    /// Grants a ClusterRole in `namespace`, or everywhere, to the account of `team`. The binding has the team's name.
+    pub(crate) async fn bind(&self, namespace: &str, role: &str, team: &str) {
+        let binding = json!({
+            "metadata": {"name": team},
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
+            "subjects": [{"kind": "ServiceAccount", "name": "bot", "namespace": team}],
+        });
+        let path = match namespace {
+            "" => format!("{RBAC}/clusterrolebindings"),
+            _ => format!("{RBAC}/namespaces/{namespace}/rolebindings"),
+        };
+        self.create(&path, &binding).await;
+    }
+
+    /// Sends a request to the Mesos endpoint. `headers` are whole lines.
+    pub(crate) async fn request(
+        &self,
+        headers: &str,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> Response {
+        let mut socket = TcpStream::connect(self.address).await.unwrap();
+        let request = format!(
+            "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Type: application/json\r\n\
+             {headers}Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        socket.write_all(request.as_bytes()).await.unwrap();
+        Response {
+            socket,
+            text: String::new(),
+        }
+    }
+
+    pub(crate) async fn page(&self, headers: &str, path: &str) -> String {
+        self.request(headers, "GET", path, "").await.end().await
+    }
+
+    pub(crate) async fn until_page(&self, headers: &str, path: &str, wanted: &str) {
+        let shown = async { while !self.page(headers, path).await.contains(wanted) {} };
+        timeout(PATIENCE, shown).await.expect(wanted);
+    }
+
+    pub(crate) async fn until_code(&self, headers: &str, code: u16) {
+        self.until_page(headers, "/health", &format!("HTTP/1.1 {code}"))
+            .await;
+    }
+
+    /// Subscribes a framework with this id.
+    pub(crate) async fn subscribe(&self, headers: &str, id: &str, role: &str) -> Response {
+        let info = json!({"id": {"value": id}, "user": "root", "name": id, "role": role});
+        let call = json!({"type": "SUBSCRIBE", "framework_id": info["id"], "subscribe": {"framework_info": info}});
+        self.stream(headers, "/api/v1/scheduler", &call).await
+    }
+
+    /// Opens the operator API's event stream.
+    pub(crate) async fn events(&self, headers: &str) -> Response {
+        self.stream(headers, "/api/v1", &json!({"type": "SUBSCRIBE"}))
+            .await
+    }
+
+    async fn stream(&self, headers: &str, path: &str, call: &Value) -> Response {
+        let mut stream = self.request(headers, "POST", path, &call.to_string()).await;
+        assert!(stream.until("SUBSCRIBED").await, "{}", stream.text);
+        stream
+    }
+
+    pub(crate) async fn teardown(&self, headers: &str, id: &str) -> u16 {
+        let form = format!("frameworkId={id}");
+        self.request(headers, "POST", "/teardown", &form)
+            .await
+            .code()
+            .await
+    }
+
+    pub(crate) async fn has_ended(&self, namespace: &str, id: &str) -> bool {
+        let path = format!("{STOA}/namespaces/{namespace}/frameworks/{id}");
+        self.send("GET", &path, &Value::Null).await["status"]["endedAt"].is_string()
+    }
+}
+
+/// The HTTP code of a request to the API; 200 for every success.
+pub(crate) async fn code_of(
+    client: &Client,
+    method: &str,
+    path: &str,
+    media: &str,
+    body: &Value,
+) -> u16 {
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header("Content-Type", media);
+    let request = request.body(body.to_string().into_bytes()).unwrap();
+    match client.request::<Value>(request).await {
+        Ok(_) => 200,
+        Err(error) => master::edge::objects::code(&error),
+    }
+}
+
+pub(crate) fn core(namespace: &str, rest: &str) -> String {
+    format!("/api/v1/namespaces/{namespace}/{rest}")
+}
+
+pub(crate) fn named(name: &str) -> Value {
+    json!({"metadata": {"name": name}})
+}
+
+/// A login for the account `bot`.
+pub(crate) fn login(name: &str, username: &str, password: &str) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/basic-auth",
+        "metadata": {"name": name, "annotations": {"kubernetes.io/service-account.name": "bot"}},
+        "stringData": {"username": username, "password": password},
+    })
+}
+
+pub(crate) fn authorization(username: &str, password: &str) -> String {
+    format!("Authorization: {}\r\n", basic(username, password))
+}
+
+/// The header with a team's first login.
+pub(crate) fn password(team: &str) -> String {
+    authorization(team, "password")
+}

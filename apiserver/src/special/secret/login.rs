@@ -1,0 +1,138 @@
+//! Secrets that are credentials of a ServiceAccount: logins for the Mesos API, and token Secrets.
+//!
+//! Whoever writes one can act as the account, so the write needs that permission. The server records when a login was
+//! issued and for which account, so that a Revocation and the deletion of the account end it.
+
+use objects::registry::Special;
+use objects::status::Failure;
+use objects::user::Attributes;
+use objects::{keys, metadata};
+use serde_json::Value;
+
+use crate::special::token::{self, NAME, UID};
+use crate::world::World;
+use crate::write::{Context, Write};
+
+/// The type of a login.
+const TYPE: &str = "kubernetes.io/basic-auth";
+
+/// Annotation with the time at which the username, the password or the account of a login was last written.
+const ISSUED_AT: &str = "stoa.dev/login-issued-at";
+
+const ACCOUNTS: &str = "serviceaccounts";
+
+/// Checks the permission to write a credential, and sets the server's annotations of a login.
+///
+/// # Errors
+/// 403 if the user may not act as the account.
+pub fn admit(
+    world: &mut World,
+    write: &Write,
+    context: &Context<'_>,
+    secret: &mut Value,
+    old: Option<&Value>,
+) -> Result<(), Failure> {
+    let is_login = secret["type"] == TYPE;
+    if write.resource.special != Special::Secret || !is_login && secret["type"] != token::TYPE {
+        return Ok(());
+    }
+    let Some(account) = annotation(secret, NAME).map(str::to_owned) else {
+        return Ok(());
+    };
+    let unchanged = old.filter(|old| credential(old) == credential(secret));
+    if unchanged.is_none() {
+        authorize(write, context, secret, &account)?;
+    }
+    if !is_login {
+        return Ok(());
+    }
+    let (issued_at, uid) = match unchanged {
+        Some(old) => {
+            let kept = |name| annotation(old, name).map(str::to_owned);
+            (kept(ISSUED_AT), kept(UID))
+        }
+        None => (
+            Some(context.now.to_string()),
+            account_uid(world, secret, &account),
+        ),
+    };
+    annotate(secret, ISSUED_AT, issued_at);
+    annotate(secret, UID, uid);
+    Ok(())
+}
+
+/// The account of a login that has no uid yet: it was written before its account, or by an older release.
+#[must_use]
+pub fn unbound_account(secret: &Value) -> Option<&str> {
+    annotation(secret, NAME).filter(|_| secret["type"] == TYPE && annotation(secret, UID).is_none())
+}
+
+/// The login with the uid of its account. None if it has one already, or the account does not exist.
+pub fn bound(world: &mut World, secret: &Value) -> Option<Value> {
+    let uid = account_uid(world, secret, unbound_account(secret)?)?;
+    let mut bound = secret.clone();
+    annotate(&mut bound, UID, Some(uid));
+    Some(bound)
+}
+
+/// The fields that decide who can act as whom.
+fn credential(secret: &Value) -> [&Value; 4] {
+    let (annotations, data) = (&secret["metadata"]["annotations"], &secret["data"]);
+    let (holder, proof) = if secret["type"] == TYPE {
+        (&data["username"], &data["password"])
+    } else {
+        (&annotations[UID], &data["token"])
+    };
+    [&secret["type"], &annotations[NAME], holder, proof]
+}
+
+fn authorize(
+    write: &Write,
+    context: &Context<'_>,
+    secret: &Value,
+    account: &str,
+) -> Result<(), Failure> {
+    let namespace = write.namespace.as_deref().unwrap_or_default();
+    let may = |verb: &str, subresource: &str| {
+        let attributes = Attributes {
+            verb: verb.to_owned(),
+            version: "v1".to_owned(),
+            resource: ACCOUNTS.to_owned(),
+            subresource: subresource.to_owned(),
+            namespace: namespace.to_owned(),
+            name: account.to_owned(),
+            ..Attributes::default()
+        };
+        context.authorizer.why(context.user, &attributes).is_some()
+    };
+    if may("impersonate", "") || may("create", "token") {
+        return Ok(());
+    }
+    let text = format!(
+        "it is a credential of the ServiceAccount {account:?}, and user {:?} may not act as that account in namespace \
+         {namespace:?}; a role grants it by the verb impersonate on serviceaccounts, or create on serviceaccounts/token",
+        context.user.name,
+    );
+    let name = metadata::text(secret, "name");
+    Err(Failure::forbidden(&write.resource.gr(), name, &text))
+}
+
+fn account_uid(world: &mut World, secret: &Value, account: &str) -> Option<String> {
+    let namespace = metadata::text(secret, "namespace");
+    let account = world.read(&keys::object("", ACCOUNTS, Some(namespace), account))?;
+    Some(metadata::text(&account, "uid").to_owned())
+}
+
+fn annotation<'a>(secret: &'a Value, name: &str) -> Option<&'a str> {
+    let value = secret["metadata"]["annotations"][name].as_str();
+    value.filter(|value| !value.is_empty())
+}
+
+fn annotate(secret: &mut Value, name: &str, value: Option<String>) {
+    if let Some(annotations) = secret["metadata"]["annotations"].as_object_mut() {
+        match value {
+            Some(value) => annotations.insert(name.to_owned(), value.into()),
+            None => annotations.remove(name),
+        };
+    }
+}
