@@ -32,6 +32,7 @@ mod room;
 mod volume;
 
 pub use client::JoinError;
+pub use edge::kernel::signals::unblock_signals;
 pub use edge::network::Networks;
 pub use edge::process::supervise::supervise;
 pub use edge::service::{Handle, RunError, Service, StartError};

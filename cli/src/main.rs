@@ -82,5 +82,6 @@ fn main() -> ExitCode {
     }
     // Called before any allocation that stays. The supervisor allows huge pages again for tasks.
     resident::small_pages();
+    ::agent::unblock_signals();
     runtime::main()
 }

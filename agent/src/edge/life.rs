@@ -578,7 +578,8 @@ mod tests {
         let mark = dir.path().join("mark");
         let plan = Plan {
             name: "main".to_owned(),
-            stop_signal: 2,
+            // SIGUSR1. `sleep` would inherit an ignored SIGINT from tests that were started with `&`.
+            stop_signal: 10,
             hooks: Hooks {
                 stopping: Some(vec![mark.display().to_string()]),
                 ..Hooks::default()
@@ -596,7 +597,11 @@ mod tests {
         let stopping = tokio::spawn(stop(asked, running, BOUND));
         let ended = tokio::task::spawn_blocking(move || process.0.wait().unwrap());
         let ended = timeout(BOUND, ended).await.unwrap().unwrap();
-        assert_eq!(ended.signal(), Some(2), "the signal that the process wants");
+        assert_eq!(
+            ended.signal(),
+            Some(10),
+            "the signal that the process wants"
+        );
         assert!(mark.exists(), "the hook came first");
         stopping.abort();
     }

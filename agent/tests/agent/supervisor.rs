@@ -227,15 +227,19 @@ pub(crate) fn a_program_that_cannot_be_started_says_why() {
     assert_eq!(run.end().cause, cause);
 }
 
-/// Rust's programs ignore a signal that others die by, and a supervisor holds some back.
+/// Ignored and blocked signals are inherited: from a script's `&`, from `nohup`, from Rust's runtime.
 pub(crate) fn signals_of_a_command_are_as_usual() {
-    let words = ["grep", "-E", "^Sig(Blk|Ign|Cgt)", "/proc/self/status"];
-    let run = Run::of(&words);
-    run.supervise();
-    let plain = Command::new(words[0]).args(&words[1..]).output().unwrap();
+    let run = Run::of(&["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]);
+    let supervisor = run.command();
+    let mut command = Command::new("env");
+    command
+        .args(["--ignore-signal", "--block-signal"])
+        .arg(supervisor.get_program())
+        .args(supervisor.get_args());
+    assert!(command.status().unwrap().success());
     assert_eq!(
         run.output("stdout"),
-        String::from_utf8(plain.stdout).unwrap()
+        "SigBlk:\t0000000000000000\nSigIgn:\t0000000000000000\n"
     );
 }
 

@@ -115,6 +115,24 @@ pub(crate) fn close_at_exec() -> io::Result<()> {
     done(result)
 }
 
+/// Restores the default action of a signal. The C library refuses that for the real-time signals that it reserves,
+/// although its own `posix_spawn` leaves them ignored.
+pub(crate) fn restore_default_action(signal: libc::c_int) -> io::Result<()> {
+    // The kernel's `struct sigaction`: `SIG_DFL`, no flags and an empty mask are all zero.
+    let action = [0_u64; 4];
+    // SAFETY: the structure outlives the call, and installs no handler.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_rt_sigaction,
+            signal,
+            action.as_ptr(),
+            std::ptr::null_mut::<u64>(),
+            size_of::<u64>(),
+        )
+    };
+    done(result)
+}
+
 fn done(result: libc::c_long) -> io::Result<()> {
     if result < 0 {
         return Err(io::Error::last_os_error());

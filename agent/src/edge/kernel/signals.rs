@@ -9,6 +9,31 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
+use super::raw;
+
+/// The highest signal number of Linux.
+const SIGNAL_MAX: i32 = 64;
+
+/// Restores the default action of every signal but `kept`, and unblocks all.
+///
+/// Ignored and blocked signals survive `execve`: a shell ignores SIGINT and SIGQUIT in what it starts with `&`, and
+/// `nohup` ignores SIGHUP.
+pub(crate) fn reset(kept: &[Signal]) -> io::Result<()> {
+    let skipped = || kept.iter().chain(&[Signal::SIGKILL, Signal::SIGSTOP]);
+    (1..=SIGNAL_MAX)
+        .filter(|number| skipped().all(|signal| *signal as i32 != *number))
+        .try_for_each(raw::restore_default_action)?;
+    Ok(SigSet::empty().thread_set_mask()?)
+}
+
+/// Lets this process receive signals and wait for its children, whatever its parent blocked or ignored. SIGHUP stays
+/// ignored under `nohup`. Call it before any thread is started.
+pub fn unblock_signals() {
+    // Neither call can fail with these arguments.
+    on_end_of_child(SigHandler::SigDfl).ok();
+    SigSet::empty().thread_set_mask().ok();
+}
+
 /// A signal that a supervisor heeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Call {

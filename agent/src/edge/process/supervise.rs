@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use rustix::io::Errno;
 use rustix::process::{WaitOptions, getpid, set_child_subreaper, setsid, wait};
 
@@ -21,7 +22,7 @@ use super::team::{Newborn, Team};
 use super::{cgroup, enter, follow, kill, nursery};
 use crate::edge::files::run::{Claim, RunDir};
 use crate::edge::kernel::fork::Alone;
-use crate::edge::kernel::signals::Signals;
+use crate::edge::kernel::signals::{self, Signals};
 use crate::edge::kernel::{clock, closed, procs};
 use crate::task::{Cause, End, Shortage, Stop};
 
@@ -37,7 +38,11 @@ const CLAIMED: u8 = 75;
 /// Call it first in `main`, before any thread is started.
 pub fn supervise(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
-    let done = Alone::check().and_then(|alone| obey(&args, alone));
+    // Rust ignores SIGPIPE, so that a write to a closed pipe is an error like any other.
+    let reset = signals::reset(&[Signal::SIGPIPE]);
+    let done = reset
+        .and_then(|()| Alone::check())
+        .and_then(|alone| obey(&args, alone));
     done.unwrap_or_else(|error| {
         complain(&error.to_string());
         ExitCode::FAILURE

@@ -24,6 +24,23 @@ pub(crate) fn same(expected: &[String], said: &str) -> bool {
     )
 }
 
+/// Standard error without klog's records. Whether kubectl logs one, for instance when a timeout cancels its watch,
+/// depends on timing. Records of a failed discovery stay: they show a fault of the server.
+pub(crate) fn without_klog(stderr: &str) -> String {
+    let is_noise = |line: &str| klog_source(line).is_some_and(|file| file != "memcache.go");
+    let kept: Vec<&str> = stderr.lines().filter(|line| !is_noise(line)).collect();
+    kept.join("\n")
+}
+
+/// The source file in a header such as `W0102 15:04:05.000000  123 reflector.go:492] `.
+fn klog_source(line: &str) -> Option<&str> {
+    let (header, _message) = line.strip_prefix(['I', 'W', 'E'])?.split_once("] ")?;
+    let (numbers, source) = header.rsplit_once(' ')?;
+    let is_numeric = |c: char| c.is_ascii_digit() || " :.".contains(c);
+    let is_header = numbers.split_whitespace().count() == 3 && numbers.chars().all(is_numeric);
+    is_header.then_some(source.split_once(':')?.0)
+}
+
 /// True when the elements match one by one, where `many` stands for any number of them.
 fn all<A, B>(
     expected: &[A],
@@ -106,6 +123,9 @@ pub(crate) fn lines_have_room_for_what_varies(_: &Path) {
     assert!(!same(&lines("  a"), "a\n"));
     assert!(!same(&lines("a[..]b[..]c"), "abd"));
     assert!(same(&lines("a[..]b[..]c"), "a1b2c"));
+    let cancelled = "W1226 00:54:29.123456   81 reflector.go:492] watch ended with error";
+    let kept = "Error [a b c d:1] e\nE1226 00:54:29.123456 81 memcache.go:265] no API group list";
+    assert_eq!(without_klog(&format!("{cancelled}\n{kept}\n")), kept);
 }
 
 pub(crate) fn json_has_what_is_asked_for(_: &Path) {

@@ -8,7 +8,7 @@
 //! ~$ kubectl get notes     a command that is repeated until it answers so
 //! NAME [..]                a line of its output; `[..]` is any text
 //! ...                      any number of lines
-//! ! Warning: [..]          a line of its standard error
+//! ! Warning: [..]          a line of its standard error; klog's records there do not count
 //! ? 1                      its exit code, when it is not 0
 //! ```
 

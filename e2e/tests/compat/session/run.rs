@@ -101,7 +101,7 @@ impl Stage<'_> {
     async fn once(&self, step: &Step, server: &str) -> Outcome<()> {
         let output = self.shell(&step.command, server).await?;
         let right = lines::same(&step.stdout, &output.stdout)
-            && lines::same(&step.stderr, &output.stderr)
+            && lines::same(&step.stderr, &lines::without_klog(&output.stderr))
             && output.code == Some(step.code);
         e2e::fault::ensure(right, || told(step, &output))
     }
