@@ -38,7 +38,7 @@ pub use obstacle::Obstacle;
 pub use recover::{Absence, Evidence, lost, recover, reviewed};
 pub use run::{Action, Happening, Run, Started};
 pub use seen::Seen;
-pub use spec::{Files, Kept, RunSpec};
+pub use spec::{Files, Kept, NamespaceUser, RunSpec};
 pub use standing::{Readiness, Standing};
 pub use status::Note;
 pub use stop::{Kill, Stage, Stop};

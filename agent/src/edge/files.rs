@@ -12,6 +12,8 @@ pub(crate) mod room;
 
 pub(crate) mod tree;
 
+pub(crate) mod user_ids;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;

@@ -18,6 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::fetch::sandbox::Sandbox;
 use super::fetch::web::Pace;
 use super::fetch::{Fetcher, Outcome};
 use super::files::home::{Home, remove_tree};
@@ -154,7 +155,13 @@ impl Gatherer {
         };
         if !spec.files.is_empty() {
             match self.fetcher.fetch(id, stop.clone(), &self.events).await {
-                Outcome::There => {}
+                Outcome::There => {
+                    if let Err(error) = self.chown_fetched(id, &spec).await {
+                        return failed(format!(
+                            "cannot give the fetched files to the user of the namespace: {error}"
+                        ));
+                    }
+                }
                 Outcome::Stopped => return Gathering::Stopped,
                 Outcome::Failed(message) => {
                     return Gathering::Failed(Cause::NotFetched { message });
@@ -170,6 +177,19 @@ impl Gatherer {
         }
         let outcome = Box::pin(self.surroundings(id, &spec, pod, stop)).await;
         outcome.map_or_else(Gathering::Failed, |()| Gathering::There)
+    }
+
+    /// Gives the fetched files to the user of the run's namespace, unless its command has started and has them.
+    async fn chown_fetched(&self, id: &RunId, spec: &RunSpec) -> io::Result<()> {
+        let Some(user) = spec.namespace_user.as_ref().and_then(|user| user.id) else {
+            return Ok(());
+        };
+        if self.home.run(id).claimed()?.is_some() {
+            return Ok(());
+        }
+        let sandbox = self.home.sandbox(id);
+        let done = spawn_blocking(move || Sandbox::open(&sandbox)?.give_to(user));
+        done.await.map_err(io::Error::other).flatten()
     }
 
     async fn surroundings(

@@ -10,6 +10,7 @@ pub(crate) mod freezer;
 pub(crate) mod kill;
 mod launch;
 mod member;
+mod namespace_user;
 pub(crate) mod nursery;
 mod plain;
 pub(crate) mod prepare;

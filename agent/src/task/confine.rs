@@ -66,6 +66,12 @@ pub enum Step {
     Users,
     /// Becomes another user, or gives up rights of its own.
     Identity(Identity),
+    /// Becomes the unprivileged user of the task's namespace, without further groups or any capability. Unlike
+    /// [`Step::Identity`] it reads no file: the task's volumes may cover `/etc` by now.
+    NamespaceUser {
+        /// Its uid and gid.
+        id: u32,
+    },
     /// Gains no rights by starting a program, for ever.
     NoNewPrivileges,
     /// Has its system calls filtered, for ever.
@@ -132,6 +138,8 @@ pub struct Abilities {
     pub filters: bool,
     /// There may be user namespaces, and layers can be shown as theirs (5.19 or newer).
     pub user_namespaces: bool,
+    /// The ids for the users of namespaces exist in the agent's own user namespace.
+    pub namespace_user_ids: bool,
 }
 
 impl Abilities {
@@ -145,9 +153,16 @@ impl Abilities {
             (self.users, Ability::Users),
             (self.filters, Ability::Seccomp),
             (images && self.user_namespaces, Ability::UserNamespaces),
+            (self.has_namespace_users(), Ability::NamespaceUser),
         ];
         let able = table.into_iter().filter(|(can, _)| *can);
         able.map(|(_, ability)| ability.name()).collect()
+    }
+
+    /// True if commands can run as the user of their namespace. Mounts hide the agent's files from them.
+    #[must_use]
+    pub const fn has_namespace_users(&self) -> bool {
+        self.users && self.mounts && self.namespace_user_ids
     }
 
     /// What tasks cannot have on this machine, in words.
@@ -170,6 +185,8 @@ const MOUNTS: &str = "images and volumes: the agent may not mount here; it has t
 const OVERLAY: &str = "images: this kernel has no overlayfs";
 const USER_NAMESPACES: &str =
     "hostUsers: this takes Linux 5.19 or newer, and user.max_user_namespaces above 0";
+pub(super) const NAMESPACE_USER: &str = "namespaceUser: this agent cannot run a command as the unprivileged user of its \
+                                         namespace; it has to run as the host's root, with the permission to mount";
 const FILTERS: &str = "seccomp: this kernel does not filter system calls";
 
 /// Checks that this machine can take all of these steps.
@@ -213,6 +230,7 @@ impl Step {
             | Self::Hostname { .. } => unless(can.mounts, MOUNTS),
             Self::Users => unless(can.user_namespaces, USER_NAMESPACES),
             Self::Identity(_) => unless(can.users, USERS),
+            Self::NamespaceUser { .. } => unless(can.has_namespace_users(), NAMESPACE_USER),
             Self::SystemCalls { .. } => unless(can.filters, FILTERS),
             Self::Session
             | Self::Cgroup { .. }
@@ -237,6 +255,7 @@ impl Step {
             | Self::Descriptors
             | Self::Users
             | Self::Identity(_)
+            | Self::NamespaceUser { .. }
             | Self::NoNewPrivileges
             | Self::SystemCalls { .. }
             | Self::Unknown => true,
@@ -265,6 +284,7 @@ impl Step {
             | Self::Root(_)
             | Self::Users
             | Self::Identity(_)
+            | Self::NamespaceUser { .. }
             | Self::NoNewPrivileges
             | Self::SystemCalls { .. }
             | Self::Unknown => false,
@@ -293,6 +313,7 @@ impl fmt::Display for Step {
             Self::Root(tree) => write!(f, "{tree}"),
             Self::Users => write!(f, "users of its own"),
             Self::Identity(identity) => write!(f, "{identity}"),
+            Self::NamespaceUser { id } => write!(f, "the user of its namespace ({id})"),
             Self::NoNewPrivileges => write!(f, "no new privileges"),
             Self::SystemCalls { profile } => write!(f, "{profile}"),
             Self::Unknown => write!(f, "a step that this release does not know"),
@@ -333,6 +354,7 @@ mod tests {
         overlay: false,
         filters: false,
         user_namespaces: false,
+        namespace_user_ids: false,
     };
 
     #[test]

@@ -7,6 +7,7 @@ mod account;
 mod command;
 mod expand;
 mod files;
+mod namespace_user;
 mod profile;
 mod rights;
 
@@ -18,10 +19,11 @@ pub(crate) use self::account::{Account, find as find_account};
 pub(crate) use self::command::port_variables;
 pub(crate) use self::expand::expand;
 pub(crate) use self::files::SANDBOX;
+pub(crate) use self::namespace_user::command_steps;
 use self::rights::Rights;
 use super::confine::{self, Abilities, Namespace, Step};
 use super::pod::{Again, Gathered, Hooks, Image, Member, Plan, Pod, Role};
-use super::spec::RunSpec;
+use super::spec::{NamespaceUser, RunSpec};
 
 /// The name of the only process of a task with `command`.
 const MAIN: &str = "main";
@@ -75,13 +77,21 @@ fn plain(spec: &RunSpec, can: &Abilities) -> Result<Plan, String> {
         command: spec.command.clone(),
         env: spec.env.clone(),
         working_dir: spec.sandbox.clone(),
-        steps: spec.plan(can)?,
+        steps: command_steps(spec, can)?,
         stop_signal: command::TERM,
         ..Plan::default()
     })
 }
 
 impl Context<'_> {
+    /// Set if this process runs as the user of its namespace.
+    fn namespace_user(&self) -> Option<&NamespaceUser> {
+        self.spec
+            .namespace_user
+            .as_ref()
+            .filter(|_| self.image.is_none())
+    }
+
     fn plan(&self, can: &Abilities) -> Result<Plan, String> {
         let container = &self.member.container;
         let env = self.env();

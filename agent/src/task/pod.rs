@@ -42,6 +42,9 @@ pub struct Pod {
     /// True: they share a user namespace.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own_users: bool,
+    /// The group of its volumes' files without an `fsGroup`: that of the namespace's user, who has to read them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_group: Option<u32>,
     /// Secrets with credentials of registries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pull_secrets: Vec<String>,
@@ -233,6 +236,16 @@ pub struct Plan {
     /// What runs in it right after its start, and before its stop.
     #[serde(default)]
     pub hooks: Hooks,
+}
+
+impl Plan {
+    /// True if the process runs as the user of its namespace.
+    #[must_use]
+    pub fn runs_as_namespace_user(&self) -> bool {
+        self.steps
+            .iter()
+            .any(|step| matches!(step, Step::NamespaceUser { .. }))
+    }
 }
 
 /// When a process is started again within its run.

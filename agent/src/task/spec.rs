@@ -67,6 +67,33 @@ pub struct RunSpec {
     /// What it asked for; `None` in checkpoints of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked: Option<Asked>,
+    /// Set if its commands without an image run as the user of its namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_user: Option<NamespaceUser>,
+}
+
+/// The unprivileged user of a task's namespace. The agent fills in the fields when it prepares the run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NamespaceUser {
+    /// Its uid and gid.
+    pub id: Option<u32>,
+    /// The directory that is hidden, except for the sandbox: the data directory, or one above it that is closed to
+    /// this user.
+    pub hidden: PathBuf,
+    /// The directory with copies of [`Self::ACCOUNT_FILES`] that list this user.
+    pub accounts: PathBuf,
+}
+
+impl NamespaceUser {
+    /// Files in `/etc` that name users and groups. Programs such as `whoami` and Hadoop fail without an entry.
+    pub const ACCOUNT_FILES: [&str; 2] = ["passwd", "group"];
+
+    /// The user's name, and that of its group.
+    #[must_use]
+    pub fn name(namespace: &str) -> String {
+        format!("stoa-{namespace}")
+    }
 }
 
 /// Files to fetch into a sandbox.
@@ -171,6 +198,10 @@ impl RunSpec {
         spec.grace_ms = grace.map(|grace| grace.ms());
         spec.pod = Pod::of(task);
         spec.asked = Some(Asked::new(task, &request));
+        spec.namespace_user = task
+            .spec
+            .runs_as_namespace_user()
+            .then(NamespaceUser::default);
         spec.sandbox = home.to_path_buf();
         spec.env = environment(task, id, agent, home);
         Ok(spec)
@@ -235,8 +266,12 @@ fn environment(task: &Task, id: &RunId, agent: &str, home: &Path) -> BTreeMap<St
         ("PATH".to_owned(), PATH.to_owned()),
         ("HOME".to_owned(), home.clone()),
     ]);
-    env.extend(task.spec.env.clone());
     let header = RunSpec::empty(task);
+    if task.spec.runs_as_namespace_user() {
+        let user = NamespaceUser::name(&header.namespace);
+        env.extend(["USER", "LOGNAME"].map(|name| (name.to_owned(), user.clone())));
+    }
+    env.extend(task.spec.env.clone());
     let ours = [
         ("STOA_TASK", header.name),
         ("STOA_NAMESPACE", header.namespace),

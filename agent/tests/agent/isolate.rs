@@ -78,6 +78,7 @@ const CAN: Abilities = Abilities {
     overlay: true,
     filters: true,
     user_namespaces: true,
+    namespace_user_ids: true,
 };
 
 /// A run of one process.

@@ -15,6 +15,7 @@ mod fetch;
 mod groups;
 mod isolate;
 mod machine;
+mod namespace_user;
 mod network;
 mod nursery;
 mod paused;
@@ -125,7 +126,7 @@ fn trials() -> Vec<Trial> {
         }
     };
     let allowed = isolate::can_isolate();
-    for (name, test) in isolate::TESTS {
+    for (name, test) in isolate::TESTS.into_iter().chain(namespace_user::TESTS) {
         trials.push(on_machines_that(allowed.clone(), name, test));
     }
     trials.push(on_machines_that(

@@ -70,6 +70,20 @@ const MAIN: &str = "main";
 /// What is wrong with `runAsNonRoot` beside such a user.
 const ROOT: &str = "the task asks for root at the same time";
 
+/// Fields of a `securityContext` that choose a user or a group, or grant privileges.
+const PRIVILEGES: [&str; 6] = [
+    "runAsUser",
+    "runAsGroup",
+    "supplementalGroups",
+    "fsGroup",
+    "privileged",
+    "allowPrivilegeEscalation",
+];
+
+/// Why those cannot be combined with `namespaceUser`.
+const NAMESPACE_USER: &str = "a command without an image runs as the unprivileged user of its namespace \
+                              (spec.namespaceUser); leave this out, or set it on a container with an image";
+
 /// When an image is pulled.
 const PULL: [&str; 3] = ["Always", "IfNotPresent", "Never"];
 
@@ -100,6 +114,7 @@ impl Check {
         self.security(&spec.field("securityContext"));
         self.user(spec);
         self.own_users(spec, several);
+        self.namespace_user(spec, several);
         self.ports(spec);
     }
 
@@ -286,6 +301,36 @@ impl Check {
                 let why = "spec.hostUsers is false; leave out one of the two";
                 self.errors
                     .push(FieldError::forbidden(privileged.path, why));
+            }
+        }
+    }
+
+    /// The user of a namespace has one group and no privileges. Containers with an image may still ask for their own.
+    fn namespace_user(&mut self, spec: &At<'_>, several: bool) {
+        if spec.field("namespaceUser").value != true {
+            return;
+        }
+        let lacks_image = |process: &At<'_>| !is_given(&process.field("image"));
+        let lists = ["initContainers", "containers"].map(|name| spec.field(name));
+        let on_host: Vec<At<'_>> = lists
+            .iter()
+            .flat_map(At::items)
+            .filter(lacks_image)
+            .collect();
+        let is_command = !several && spec.field("executor").text().is_none();
+        if on_host.is_empty() && !(is_command && lacks_image(spec)) {
+            return;
+        }
+        let mut fields = vec![spec.field("user")];
+        for process in on_host.iter().chain([spec]) {
+            let context = process.field("securityContext");
+            fields.extend(PRIVILEGES.map(|name| context.field(name)));
+            fields.push(context.field("capabilities").field("add"));
+        }
+        for field in fields {
+            if is_given(&field) && field.value != false {
+                self.errors
+                    .push(FieldError::forbidden(field.path, NAMESPACE_USER));
             }
         }
     }

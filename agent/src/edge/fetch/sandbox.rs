@@ -8,11 +8,12 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, CWD, Mode, OFlags, ResolveFlags, fchmod, linkat, mkdirat, open, openat, openat2,
-    renameat, symlinkat, unlinkat,
+    AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, fchmod, linkat,
+    mkdirat, open, openat, openat2, renameat, statat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 
@@ -93,6 +94,29 @@ impl Sandbox {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let folder = self.within(folder.path(), flags)?;
         Ok(fchmod(&folder, Mode::from_raw_mode(mode))?)
+    }
+
+    /// Makes this id the user and group of everything in the sandbox. Links change owner, not what they lead to.
+    pub(crate) fn give_to(&self, id: u32) -> io::Result<()> {
+        let (user, group) = (Some(Uid::from_raw(id)), Some(Gid::from_raw(id)));
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mut pending = vec![PathBuf::new()];
+        while let Some(path) = pending.pop() {
+            let directory = self.within(&path, flags)?;
+            for entry in Dir::read_from(&directory)? {
+                let entry = entry?;
+                let name = OsStr::from_bytes(entry.file_name().to_bytes());
+                if name == "." || name == ".." {
+                    continue;
+                }
+                chownat(&directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
+                let found = statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)?;
+                if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+                    pending.push(path.join(name));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The folder of a file, made where it is missing, and the file's name.

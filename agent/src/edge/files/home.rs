@@ -10,17 +10,19 @@ use rustix::fs::FlockOperation;
 
 use super::run::RunDir;
 use super::tree;
+use super::user_ids::UserIds;
 use crate::task::{Kept, RunId};
 
 /// Attempts at removing a run's files: a last file of it takes no longer.
 const REMOVE_ATTEMPTS: u32 = 50;
 const REMOVE_PAUSE: Duration = Duration::from_millis(20);
 
-/// `<data-dir>/{pki,tasks,sandboxes,copies,images,executors,networks,lock}`.
+/// `<data-dir>/{pki,tasks,sandboxes,copies,images,executors,networks,users,lock}`.
 #[derive(Debug)]
 pub(crate) struct Home {
     root: PathBuf,
     kept: Kept,
+    pub(crate) user_ids: UserIds,
     /// Held for as long as the agent lives.
     _lock: File,
 }
@@ -46,6 +48,7 @@ impl Home {
             .open(root.join("lock"))?;
         rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Self {
+            user_ids: UserIds::new(&root),
             root,
             kept: Kept::default(),
             _lock: lock,

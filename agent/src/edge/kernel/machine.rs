@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::thread;
@@ -52,11 +53,29 @@ pub(crate) fn abilities() -> Abilities {
         overlay: fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).is_ok(),
         filters: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
         user_namespaces: has_user_namespaces(),
+        namespace_user_ids: ["uid_map", "gid_map"].into_iter().all(maps_namespace_users),
     });
     Abilities {
         open_files_max: getrlimit(Resource::Nofile).maximum,
         ..*tried
     }
+}
+
+/// The ids for the users of namespaces: the last block below 2^31, which systemd leaves unused. `useradd`, SSSD and
+/// `hostUsers: false` take theirs from below.
+pub(crate) const NAMESPACE_USER_IDS: Range<u32> = 0x7fff_0000..0x7fff_ffff;
+
+/// False in a rootless container, whose root has only a few ids.
+fn maps_namespace_users(file: &str) -> bool {
+    // A kernel without user namespaces has no such file, and all ids.
+    let Ok(map) = fs::read_to_string(Path::new("/proc/self").join(file)) else {
+        return true;
+    };
+    map.lines().any(|line| {
+        let numbers: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let Range { start, end } = NAMESPACE_USER_IDS;
+        matches!(numbers[..], [first, _, count] if first <= u64::from(start) && first + count >= u64::from(end))
+    })
 }
 
 fn has_user_namespaces() -> bool {

@@ -107,6 +107,15 @@ impl Visit {
             .filter(|(name, _)| !has_users || *name != "user");
         let spaces = spaces.filter(|(name, _)| is_apart(number, name));
         let spaces = spaces.fold(ThreadNameSpaceType::empty(), |all, one| all | one.1);
+        // A process that is exiting has no namespaces any more. The command must not run in the host's instead.
+        let has_root = self
+            .plan
+            .steps
+            .iter()
+            .any(|step| matches!(step, Step::Root(_)));
+        if has_root && !spaces.contains(ThreadNameSpaceType::MOUNT) {
+            return Err(gone());
+        }
         if is_apart(number, "pid") {
             move_into_thread_name_spaces(host.as_fd(), ThreadNameSpaceType::PROCESS_ID)?;
         }
@@ -148,8 +157,14 @@ impl Visit {
         if self.plan.own_pids {
             steps::own_nothing()?;
         }
-        chdir(&self.plan.working_dir)?;
-        launch::take(&self.plan, users, Step::is_of_process)?;
+        if self.plan.runs_as_namespace_user() {
+            // The task chooses the path and the links on it. Root would get through closed directories.
+            launch::take(&self.plan, users, Step::is_of_process)?;
+            chdir(&self.plan.working_dir)?;
+        } else {
+            chdir(&self.plan.working_dir)?;
+            launch::take(&self.plan, users, Step::is_of_process)?;
+        }
         if isatty(stdio::stdin()) {
             // Its shell can then stop and resume what it runs.
             ioctl_tiocsctty(stdio::stdin())?;

@@ -95,7 +95,8 @@ impl Stage {
     }
 
     /// Takes all steps in this process. It goes to its working directory before it becomes another user: the way there
-    /// may lead through folders that are closed to that user, as people's home folders are.
+    /// may lead through folders that are closed to that user, as people's home folders are. The user of a
+    /// namespace gets no such help: its plan has no [`Step::Identity`], so it has dropped its privileges by then.
     fn confine_here(&self) -> io::Result<()> {
         let steps = &self.plan.steps;
         let is_identity = |step: &Step| matches!(step, Step::Identity(_));

@@ -5,6 +5,7 @@ use std::io;
 use crate::edge::files::pieces::MAIN;
 use crate::edge::kernel::machine;
 use crate::task::RunSpec;
+use crate::task::isolate::command_steps;
 use crate::task::pod::Plan;
 
 /// The plan of a run that has no `plans.json`.
@@ -13,7 +14,7 @@ use crate::task::pod::Plan;
 /// When its checkpoint is the first release's, which has no steps, and the machine cannot take them.
 pub(super) fn plan(spec: &RunSpec) -> io::Result<Plan> {
     let steps = if spec.steps.is_empty() {
-        spec.plan(&machine::abilities()).map_err(io::Error::other)?
+        command_steps(spec, &machine::abilities()).map_err(io::Error::other)?
     } else {
         spec.steps.clone()
     };

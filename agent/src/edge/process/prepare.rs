@@ -5,8 +5,10 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 
 use super::cgroup::{self, Cgroups};
+use super::namespace_user;
 use crate::edge::files::home::Home;
 use crate::edge::kernel::machine;
+use crate::task::isolate::command_steps;
 use crate::task::{RunId, RunSpec};
 
 /// Makes the sandbox with its empty outputs, the control groups and the checkpoint. Answers
@@ -32,14 +34,16 @@ pub(crate) fn prepare(
             .mode(0o644)
             .open(sandbox.join(name))?;
     }
+    namespace_user::allocate(home, id, &mut spec)?;
     spec.kept = home.kept();
     let is_guarded = spec.pod.as_ref().is_some_and(|pod| pod.has_few_devices());
     spec.ceilings.few_devices = is_guarded;
     (spec.cgroups, spec.not_enforced) = cgroups.prepare(&id.to_string(), &spec.ceilings);
-    let planned = spec.plan(&machine::abilities()).map_err(io::Error::other);
+    let planned = command_steps(&spec, &machine::abilities()).map_err(io::Error::other);
     let written = planned.and_then(|steps| {
         spec.steps = steps;
         home.run(id).reserve()?;
+        namespace_user::provision(&spec)?;
         spec.pod
             .iter()
             .try_for_each(|pod| home.run(id).make_inputs(pod))?;

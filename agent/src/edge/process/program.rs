@@ -56,8 +56,8 @@ pub(super) fn start(plan: &Plan) -> (u8, String) {
 /// Why a command that ended with 127 may have done so. `env` in a script's first line does that when
 /// the line ends as on Windows.
 pub(super) fn afterthought(plan: &Plan) -> Option<String> {
-    if plan.own_pids {
-        // Its files are not the machine's.
+    if plan.own_pids || plan.runs_as_namespace_user() {
+        // Its files are not the host's, or the supervisor could read more of them than the command.
         return None;
     }
     let mut files = places(plan).into_iter();

@@ -63,6 +63,7 @@ fn perform(step: &Step, users: Option<&Users>) -> io::Result<()> {
         Step::Root(tree) => root::enter(tree, users)?,
         Step::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
         Step::Identity(identity) => identity::assume(identity)?,
+        Step::NamespaceUser { id } => identity::become_unprivileged(*id)?,
         Step::NoNewPrivileges => set_no_new_privs(true)?,
         Step::SystemCalls { profile } => raw::filter_calls(&profile.program())?,
         Step::Unknown => return Err(ErrorKind::Unsupported.into()),

@@ -165,6 +165,7 @@ fn group(pod: &Pod) -> Option<u32> {
     pod.security
         .fs_group
         .and_then(|group| u32::try_from(group).ok())
+        .or(pod.volume_group)
 }
 
 /// A name that is one folder, and none of the agent's own.

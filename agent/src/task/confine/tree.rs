@@ -57,6 +57,8 @@ pub enum Source {
     Bind(Bind),
     /// `/proc`.
     Processes,
+    /// `/proc` without the processes of other users, whose command lines may hold secrets.
+    OwnProcesses,
     /// `/sys`.
     #[serde(rename_all = "camelCase")]
     Kernel {

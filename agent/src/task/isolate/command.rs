@@ -87,10 +87,11 @@ impl Context<'_> {
                 env.extend(image.config.env.iter().cloned());
             }
             None => {
-                let basic = ["PATH", "HOME"].map(|name| (name, self.spec.env.get(name)));
-                let basic = basic
+                let user = self.namespace_user().map(|_| ["USER", "LOGNAME"]);
+                let basic = ["PATH", "HOME"]
                     .into_iter()
-                    .filter_map(|(name, value)| Some((name, value?)));
+                    .chain(user.into_iter().flatten());
+                let basic = basic.filter_map(|name| Some((name, self.spec.env.get(name)?)));
                 env.extend(basic.map(|(name, value)| (name.to_owned(), value.clone())));
             }
         }

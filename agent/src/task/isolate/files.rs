@@ -5,9 +5,9 @@ use std::path::{Component, Path, PathBuf};
 use k8s_openapi::api::core::v1::VolumeMount;
 use manifests::kinds::Volume;
 
-use super::Context;
 use super::expand::expand;
 use super::rights::Rights;
+use super::{Context, namespace_user};
 use crate::task::confine::tree::{Base, Bind, Mount, Source, Tree};
 
 /// Where a process in an image finds the run's sandbox. `STOA_SANDBOX` says it too.
@@ -49,10 +49,11 @@ impl Context<'_> {
         let volumes = self.volumes(rights)?;
         let files = self.network_files();
         let Some(image) = self.image else {
-            let is_other = rights
+            let is_named = rights
                 .identity
                 .as_ref()
                 .is_some_and(|who| who.user.is_some());
+            let is_other = is_named || self.namespace_user().is_some();
             let is_plain = volumes.is_empty() && files.is_empty() && !rights.read_only && !is_other;
             let mut mounts = self.cover();
             mounts.extend(files.into_iter().chain(volumes));
@@ -84,11 +85,11 @@ impl Context<'_> {
     /// open for every user then.
     fn cover(&self) -> Vec<Mount> {
         let sandbox = &self.spec.sandbox;
+        if let Some(user) = self.namespace_user() {
+            return namespace_user::mounts(user, sandbox);
+        }
         let home = sandbox.parent().and_then(Path::parent);
-        let home = home.filter(|home| home.parent().is_some());
-        let cover = |home: &Path| mount(home, Source::Memory { bytes: COVER_BYTES });
-        let cover = home.map(cover).into_iter();
-        cover.chain([mount(sandbox, writable(sandbox))]).collect()
+        cover(home.filter(|home| home.parent().is_some()), sandbox)
     }
 
     /// The kernel's own file systems.
@@ -204,7 +205,16 @@ fn is_kept(volume: &Volume) -> bool {
         || volume.projected.is_some()
 }
 
-fn mount(at: impl Into<PathBuf>, source: Source) -> Mount {
+/// Hides everything in `hidden` but the sandbox.
+pub(super) fn cover(hidden: Option<&Path>, sandbox: &Path) -> Vec<Mount> {
+    let cover = hidden.map(|hidden| mount(hidden, Source::Memory { bytes: COVER_BYTES }));
+    cover
+        .into_iter()
+        .chain([mount(sandbox, writable(sandbox))])
+        .collect()
+}
+
+pub(super) fn mount(at: impl Into<PathBuf>, source: Source) -> Mount {
     Mount {
         at: at.into(),
         source,

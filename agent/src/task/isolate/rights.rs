@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Capabilities, SeccompProfile, SecurityContext};
 
-use super::{Context, profile};
+use super::{Context, namespace_user, profile};
 use crate::task::confine::filter::Profile;
 use crate::task::confine::{Identity, Step, capability};
 
@@ -13,6 +13,8 @@ pub(super) struct Rights {
     pub(super) read_only: bool,
     /// None: it stays who the agent is, with all rights.
     pub(super) identity: Option<Identity>,
+    /// Takes the place of `identity` for a command that runs as the user of its namespace.
+    namespace_user: Option<Step>,
     filter: Option<Profile>,
     /// False: no program that it starts has more rights than it.
     gains: bool,
@@ -22,6 +24,7 @@ impl Rights {
     /// Whoever may gain rights later installs the filter while it still has some: the kernel asks for either.
     pub(super) fn steps(&self) -> Vec<Step> {
         let identity = self.identity.clone().map(Step::Identity);
+        let identity = self.namespace_user.clone().or(identity);
         let filter = self.filter.clone();
         let filter = filter.map(|profile| Step::SystemCalls { profile });
         if self.gains {
@@ -47,10 +50,29 @@ impl Context<'_> {
         let gains = gains.or(whole.allow_privilege_escalation);
         let wanted = own.seccomp_profile.as_ref();
         let wanted = wanted.or(whole.seccomp_profile.as_ref());
+        let identity = self.identity(own, capabilities)?;
+        if let Some(user) = self.namespace_user() {
+            let names_ids = identity.is_some_and(|who| {
+                who.user.is_some() || who.group.is_some() || !who.groups.is_empty()
+            });
+            let adds = changes.is_some_and(|changes| changes.add.iter().flatten().next().is_some());
+            if privileged || names_ids || adds || gains == Some(true) {
+                return Err("namespaceUser: a command without an image cannot choose its user, groups or privileges".to_owned());
+            }
+            return Ok(Rights {
+                privileged: false,
+                read_only: read_only.unwrap_or(false),
+                identity: None,
+                namespace_user: Some(namespace_user::step(user)?),
+                filter: self.filter(false, Some(0), wanted)?,
+                gains: false,
+            });
+        }
         Ok(Rights {
             privileged,
             read_only: read_only.unwrap_or(false),
-            identity: self.identity(own, capabilities)?,
+            identity,
+            namespace_user: None,
             filter: self.filter(privileged, capabilities, wanted)?,
             gains: gains.unwrap_or(true),
         })

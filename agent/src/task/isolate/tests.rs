@@ -22,6 +22,7 @@ const CAN: Abilities = Abilities {
     overlay: true,
     filters: true,
     user_namespaces: true,
+    namespace_user_ids: true,
 };
 
 fn strings(words: &[&str]) -> Vec<String> {

@@ -43,6 +43,7 @@ impl Pod {
                 .cloned()
                 .unwrap_or_default(),
             own_users: spec.host_users == Some(false),
+            volume_group: None,
             pull_secrets: secrets.map(|secret| secret.name.clone()).collect(),
             run_max_ms: spec.max_run_time.map(|span| span.ms()),
         })

@@ -25,6 +25,8 @@ fn what_a_pod_has_a_task_may_have() {
     });
     for spec in [
         json!({"command": null, "image": "busybox:1.36"}),
+        json!({"namespaceUser": true, "image": "busybox", "user": "app"}),
+        json!({"namespaceUser": true, "securityContext": {"privileged": false, "capabilities": {"drop": ["ALL"]}}}),
         json!({"image": "busybox", "args": ["-c", "true"], "user": "app:users", "workingDir": "/srv"}),
         json!({"network": {"mode": "Bridge", "hostname": "web"}, "maxRunTime": "1h",
                "ports": [{"containerPort": 80, "hostPort": 0}, {"containerPort": 81, "hostPort": 0}]}),
@@ -252,6 +254,23 @@ fn ports_users_and_checks_make_sense_together() {
         (
             json!({"hostUsers": false, "image": "app", "securityContext": {"privileged": true}}),
             "spec.securityContext.privileged: Forbidden",
+        ),
+        (
+            json!({"namespaceUser": true, "user": "root"}),
+            "spec.user: Forbidden: a command without an image",
+        ),
+        (
+            json!({"namespaceUser": true, "securityContext": {"fsGroup": 0}}),
+            "spec.securityContext.fsGroup: Forbidden",
+        ),
+        (
+            json!({"namespaceUser": true, "securityContext": {"capabilities": {"add": ["CHOWN"]}}}),
+            "spec.securityContext.capabilities.add: Forbidden",
+        ),
+        (
+            json!({"namespaceUser": true, "image": "app",
+                   "initContainers": [{"name": "i", "command": ["true"], "securityContext": {"runAsUser": 0}}]}),
+            "spec.initContainers[0].securityContext.runAsUser: Forbidden",
         ),
         (json!({"user": "a:b:c"}), "spec.user: Invalid"),
         (

@@ -6,7 +6,7 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 
 use rustix::fs::{FileType, Gid, Mode, OFlags, Uid, chmod, chown, fchown, fstat};
-use rustix::process::{getegid, geteuid};
+use rustix::process::{DumpableBehavior, getegid, geteuid, set_dumpable_behavior};
 use rustix::stdio;
 use rustix::thread::{
     CapabilitySet, CapabilitySets, capabilities, capability_is_in_bounding_set,
@@ -35,6 +35,21 @@ pub(super) fn assume(wanted: &Identity) -> io::Result<()> {
         become_user(&account)?;
     }
     kept.map_or(Ok(()), narrow)
+}
+
+/// Takes this id as user and only group, and drops every capability permanently.
+pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
+    bound(CapabilitySet::empty())?;
+    give_pipes(id, Some(id))?;
+    become_user(&Account {
+        user: id,
+        group: id,
+        groups: vec![],
+        home: None,
+    })?;
+    narrow(CapabilitySet::empty())?;
+    // The change of user has reset this to the host's default, and the supervisor's descriptors are still open.
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
 /// Who it will be, in numbers.

@@ -27,12 +27,16 @@ const NO_DEVICES: u64 = 4;
 /// `MS_PRIVATE`.
 const PRIVATE: u64 = 1 << 18;
 
+/// The mode of new directories.
+const DIRECTORY: Mode = Mode::from_raw_mode(0o755);
+
 /// A root, and which places may be made in it.
 #[derive(Debug)]
 pub(super) struct Place {
     pub(super) root: OwnedFd,
-    /// None: everywhere. Else only below these, which are mounts of the process's own.
-    pub(super) own: Option<Vec<PathBuf>>,
+    /// None: everywhere. Else only below these, which are mounts of the process's own. They are held open: a running
+    /// process of the task could replace a link on their path with one to a directory of the host.
+    pub(super) own: Option<Vec<(PathBuf, OwnedFd)>>,
 }
 
 /// What a place is.
@@ -58,11 +62,12 @@ impl Place {
             return Ok(found);
         }
         let Some(own) = &self.own else {
-            return make(&self.root, at, kind);
+            return make(&self.root, at, kind, DIRECTORY);
         };
         let inner = own
             .iter()
-            .filter_map(|own| Some((own, at.strip_prefix(own).ok()?)));
+            .rev()
+            .filter_map(|(path, top)| Some((top, at.strip_prefix(path).ok()?)));
         let innermost = inner.min_by_key(|(_, inner)| inner.components().count());
         let Some((own, inner)) = innermost else {
             return Err(io::Error::new(
@@ -72,7 +77,7 @@ impl Place {
             ));
         };
         // Neither `..` nor a link in there leads back to the machine's files.
-        make(&within(&self.root, own)?, inner, kind)
+        make(own, inner, kind, DIRECTORY)
     }
 
     /// Mounts a new file system on a folder.
@@ -118,8 +123,11 @@ pub(super) fn open(bind: &Bind, users: Option<&Users>) -> io::Result<Option<Owne
         top
     } else {
         match within(&top, &bind.inner) {
-            // As in Kubernetes.
-            Err(Errno::NOENT) => make(&top, &bind.inner, Kind::Folder)?,
+            // As in Kubernetes, with the volume's mode: whoever may write to the volume may write there.
+            Err(Errno::NOENT) => {
+                let mode = Mode::from_raw_mode(fstat(&top)?.st_mode) | DIRECTORY;
+                make(&top, &bind.inner, Kind::Folder, mode)?
+            }
             found => found?,
         }
     };
@@ -192,8 +200,9 @@ fn within(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
 /// More links than the kernel itself follows in a path lead in a circle.
 const LINKS_MAX: u32 = 40;
 
-/// Makes what is missing, as the kernel would find it: a link that leads nowhere gets its target.
-fn make(root: &OwnedFd, at: &Path, kind: Kind) -> io::Result<OwnedFd> {
+/// Makes what is missing, as the kernel would find it: a link that leads nowhere gets its target. New directories
+/// get `mode`.
+fn make(root: &OwnedFd, at: &Path, kind: Kind, mode: Mode) -> io::Result<OwnedFd> {
     let mut at = at.to_path_buf();
     for _ in 0..LINKS_MAX {
         let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else {
@@ -208,10 +217,10 @@ fn make(root: &OwnedFd, at: &Path, kind: Kind) -> io::Result<OwnedFd> {
             parent
         };
         let folder = match within(root, parent) {
-            Err(Errno::NOENT) => make(root, parent, Kind::Folder)?,
+            Err(Errno::NOENT) => make(root, parent, Kind::Folder, mode)?,
             found => found?,
         };
-        match create(&folder, name, kind) {
+        match create(&folder, name, kind, mode) {
             // Another process of the run may have been quicker.
             Ok(()) | Err(Errno::EXIST) => {}
             Err(e) => return Err(e.into()),
@@ -228,9 +237,9 @@ fn make(root: &OwnedFd, at: &Path, kind: Kind) -> io::Result<OwnedFd> {
     Err(Errno::LOOP.into())
 }
 
-fn create(folder: &OwnedFd, name: &OsStr, kind: Kind) -> rustix::io::Result<()> {
+fn create(folder: &OwnedFd, name: &OsStr, kind: Kind, mode: Mode) -> rustix::io::Result<()> {
     match kind {
-        Kind::Folder => mkdirat(folder, name, Mode::from_raw_mode(0o755)),
+        Kind::Folder => mkdirat(folder, name, mode),
         Kind::File => {
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
             openat(folder, name, flags, Mode::from_raw_mode(0o644)).map(drop)
@@ -251,9 +260,18 @@ mod tests {
         fs::create_dir_all(root.path().join("own/inner")).unwrap();
         symlink("/etc", root.path().join("own/link")).unwrap();
         let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let open =
+            |path: &str| rustix::fs::open(root.path().join(path), flags, Mode::empty()).unwrap();
+        // The last was mounted through a link, which leads to the host's files by now.
+        symlink("/", root.path().join("own/swapped")).unwrap();
+        let own = [
+            ("/own", "own"),
+            ("/own/inner", "own/inner"),
+            ("/own/swapped", "own/inner"),
+        ];
         let place = Place {
-            root: rustix::fs::open(root.path(), flags, Mode::empty()).unwrap(),
-            own: Some(vec!["/own".into(), "/own/inner".into()]),
+            root: open("."),
+            own: Some(own.map(|(at, top)| (at.into(), open(top))).into()),
         };
         for (at, made) in [
             ("/own/a/b", Some("own/a/b")),
@@ -261,6 +279,7 @@ mod tests {
             ("/own/link/d", Some("own/etc/d")),
             ("/own/../../e", Some("own/e")),
             ("/own/inner/../f", Some("own/inner/f")),
+            ("/own/swapped/h", Some("own/inner/h")),
             ("/other/g", None),
         ] {
             let found = place.ensure(Path::new(at), Kind::Folder);

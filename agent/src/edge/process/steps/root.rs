@@ -60,8 +60,14 @@ fn furnish(tree: &Tree, opened: &[Option<OwnedFd>], users: Option<&Users>) -> io
     }
     for (mount, opened) in tree.mounts.iter().zip(opened) {
         put(&place, mount, opened.as_ref()).map_err(|e| name(&mount.at, &e))?;
+        let top = match opened {
+            Some(opened) => Some(opened.try_clone()?),
+            // The agent has chosen this path, and the task cannot change what it leads through.
+            None if matches!(mount.source, Source::Memory { .. }) => place.find(&mount.at)?,
+            None => None,
+        };
         if let Some(own) = &mut place.own {
-            own.push(mount.at.clone());
+            own.extend(top.map(|top| (mount.at.clone(), top)));
         }
     }
     for folder in &tree.folders {
@@ -169,6 +175,7 @@ fn put(place: &Place, mount: &Mount, opened: Option<&OwnedFd>) -> io::Result<()>
     match &mount.source {
         Source::Bind(_) => opened.map_or(Ok(()), |opened| place.attach(at, opened)),
         Source::Processes => place.mount(at, "proc", bare, c""),
+        Source::OwnProcesses => place.mount(at, "proc", bare, c"hidepid=2"),
         Source::Kernel { read_only: true } => {
             place.mount(at, "sysfs", bare | MountFlags::RDONLY, c"")
         }

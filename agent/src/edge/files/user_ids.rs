@@ -1,0 +1,197 @@
+//! Allocates the uid, which is also the gid, of each namespace's unprivileged user.
+//!
+//! `<data-dir>/users/NAMESPACE` is a symlink whose target is the id: the durable record. Several agents may share a
+//! host, so each id in use is also claimed by a symlink `/run/stoa-users/ID` whose target is the namespace.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use super::sync_dir;
+use crate::edge::kernel::machine::NAMESPACE_USER_IDS;
+
+/// The allocator of one agent.
+#[derive(Debug)]
+pub(crate) struct UserIds {
+    records: PathBuf,
+    claims: PathBuf,
+    /// The host's `/etc`.
+    etc: PathBuf,
+    range: Range<u32>,
+    allocating: Mutex<()>,
+}
+
+impl UserIds {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        Self {
+            records: data_dir.join("users"),
+            claims: "/run/stoa-users".into(),
+            etc: "/etc".into(),
+            range: NAMESPACE_USER_IDS,
+            allocating: Mutex::default(),
+        }
+    }
+
+    /// The id of a namespace. It is on disk on return.
+    ///
+    /// # Errors
+    /// The records cannot be read or written, or no id is left.
+    pub(crate) fn of(&self, namespace: &str) -> io::Result<u32> {
+        if namespace.is_empty() || namespace.contains(['/', '.']) {
+            return Err(io::Error::other(format!(
+                "{namespace:?} is not the name of a namespace"
+            )));
+        }
+        let _guard = self
+            .allocating
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let record = self.records.join(namespace);
+        if let Some(id) = self.read(&record)? {
+            if self.claim(id, namespace)? {
+                return Ok(id);
+            }
+            // Another agent has taken it since the host booted, so none of this agent's processes has it.
+            fs::remove_file(&record)?;
+        }
+        make_directory(&self.records)?;
+        let id = self.allocate(namespace)?;
+        symlink(id.to_string(), &record)?;
+        self.records.ancestors().take(2).try_for_each(sync_dir)?;
+        Ok(id)
+    }
+
+    fn read(&self, record: &Path) -> io::Result<Option<u32>> {
+        let target = match fs::read_link(record) {
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
+            target => target.ok(),
+        };
+        let id = target.and_then(|target| target.to_str()?.parse().ok());
+        let damaged = || io::Error::other(format!("{} is damaged; remove it", record.display()));
+        id.filter(|id| self.range.contains(id))
+            .map(Some)
+            .ok_or_else(damaged)
+    }
+
+    fn allocate(&self, namespace: &str) -> io::Result<u32> {
+        let mut recorded = BTreeSet::new();
+        for entry in fs::read_dir(&self.records)? {
+            recorded.extend(self.read(&entry?.path())?);
+        }
+        let accounts = host_accounts(&self.etc);
+        let is_free = |id: &u32| {
+            !recorded.contains(id) && !accounts.iter().any(|ids| ids.contains(&u64::from(*id)))
+        };
+        // Claims are lost at a reboot. From a random start, agents rarely want the same id afterwards.
+        let Range { start, end } = self.range;
+        let offset = RandomState::new().hash_one(namespace) % u64::from(end - start);
+        let first = start + u32::try_from(offset).unwrap_or(0);
+        for id in (first..end).chain(start..first).filter(is_free) {
+            if self.claim(id, namespace)? {
+                return Ok(id);
+            }
+        }
+        Err(io::Error::other(format!(
+            "all ids from {start} to {} are in use",
+            end - 1
+        )))
+    }
+
+    /// False if another namespace has the id on this host.
+    fn claim(&self, id: u32, namespace: &str) -> io::Result<bool> {
+        let path = self.claims.join(id.to_string());
+        match make_directory(&self.claims).and_then(|()| symlink(namespace, &path)) {
+            Ok(()) => Ok(true),
+            Err(e) if e.kind() == ErrorKind::AlreadyExists => {
+                Ok(fs::read_link(&path)? == Path::new(namespace))
+            }
+            Err(e) => Err(io::Error::new(
+                e.kind(),
+                format!("cannot write {}: {e}", path.display()),
+            )),
+        }
+    }
+}
+
+fn make_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// The ids that the host's users and groups have, or may map into user namespaces.
+fn host_accounts(etc: &Path) -> Vec<Range<u64>> {
+    let mut found = Vec::new();
+    for file in ["passwd", "group", "subuid", "subgid"] {
+        let bytes = fs::read(etc.join(file)).unwrap_or_default();
+        for line in String::from_utf8_lossy(&bytes).lines() {
+            let number = |field| {
+                line.split(':')
+                    .nth(field)?
+                    .parse::<u32>()
+                    .ok()
+                    .map(u64::from)
+            };
+            if file.starts_with("sub") {
+                found.extend(
+                    number(1)
+                        .zip(number(2))
+                        .map(|(first, count)| first..first + count),
+                );
+            } else {
+                found.extend(
+                    [number(2), number(3)]
+                        .into_iter()
+                        .flatten()
+                        .map(|id| id..id + 1),
+                );
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn agent(host: &Path, name: &str, range: Range<u32>) -> UserIds {
+        UserIds {
+            claims: host.join("run"),
+            etc: host.to_path_buf(),
+            range,
+            ..UserIds::new(&host.join(name))
+        }
+    }
+
+    #[test]
+    fn ids_are_stable_and_never_shared_on_a_host() {
+        let host = tempfile::tempdir().unwrap();
+        fs::write(host.path().join("passwd"), "web:x:10:11::/:\n").unwrap();
+        fs::write(host.path().join("subuid"), "web:12:2\n").unwrap();
+        let id = |name, namespace| agent(host.path(), name, 10..17).of(namespace);
+        let all = [("a1", "a"), ("a1", "b"), ("a2", "c")];
+        let ids = all.map(|(name, namespace)| id(name, namespace).unwrap());
+        assert_eq!(BTreeSet::from(ids), BTreeSet::from([14, 15, 16]));
+        assert!(id("a2", "d").unwrap_err().to_string().contains("in use"));
+        assert!(id("a1", "../a").is_err());
+        // A reboot.
+        fs::remove_dir_all(host.path().join("run")).unwrap();
+        assert_eq!(
+            all.map(|(name, namespace)| id(name, namespace).unwrap()),
+            ids
+        );
+    }
+
+    #[test]
+    fn an_id_that_another_agent_took_after_a_reboot_is_replaced() {
+        let host = tempfile::tempdir().unwrap();
+        assert_eq!(agent(host.path(), "a1", 1..2).of("a").unwrap(), 1);
+        fs::remove_dir_all(host.path().join("run")).unwrap();
+        assert_eq!(agent(host.path(), "a2", 1..2).of("b").unwrap(), 1);
+        assert_eq!(agent(host.path(), "a1", 1..3).of("a").unwrap(), 2);
+    }
+}

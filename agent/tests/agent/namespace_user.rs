@@ -1,0 +1,178 @@
+//! Commands without an image that run as the unprivileged user of their namespace.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::machine::Machine;
+use super::supervisor::SUPERVISOR;
+
+/// All of them need root and mounts.
+pub(crate) const TESTS: [(&str, fn()); 5] = [
+    (
+        "namespace_user::every_process_is_unprivileged",
+        every_process_is_unprivileged,
+    ),
+    (
+        "namespace_user::each_namespace_keeps_its_own_id",
+        each_namespace_keeps_its_own_id,
+    ),
+    (
+        "namespace_user::only_its_own_files_and_processes_are_visible",
+        only_its_own_files_and_processes_are_visible,
+    ),
+    (
+        "namespace_user::fetched_files_and_volumes_are_writable",
+        fetched_files_and_volumes_are_writable,
+    ),
+    (
+        "namespace_user::the_working_directory_is_entered_without_privileges",
+        the_working_directory_is_entered_without_privileges,
+    ),
+];
+
+/// Binds a task with this script and further fields of its spec.
+fn put(machine: &Machine, name: &str, namespace: &str, script: &str, mut spec: Value) {
+    spec["command"] = json!(["sh", "-ec", script]);
+    spec["namespaceUser"] = json!(true);
+    let task = json!({"metadata": {"namespace": namespace}, "spec": spec});
+    machine.cluster.put(name, &task);
+}
+
+fn output(machine: &Machine, name: &str) -> String {
+    machine.until_state(name, "Finished");
+    fs::read_to_string(machine.sandbox(name, 0).join("stdout")).unwrap()
+}
+
+/// Runs a script as `stoa exec` and exec probes do, and returns its output.
+fn exec(machine: &Machine, name: &str, script: &str) -> String {
+    let mut command = Command::new(SUPERVISOR);
+    command
+        .args(["--enter", "--dir"])
+        .arg(machine.run_dir(name, 0));
+    command.args(["--member", "main", "--", "sh", "-c", script]);
+    String::from_utf8(command.output().unwrap().stdout).unwrap()
+}
+
+fn every_process_is_unprivileged() {
+    let machine = Machine::started();
+    let status =
+        "grep -E '^(Uid|Gid|Groups|Cap...|NoNewPrivs):' /proc/self/status; echo $USER `id -un`";
+    let report = |file: &str| json!(["sh", "-c", format!("({status}) > draft; mv draft {file}")]);
+    put(&machine, "plain", "default", "sleep 1000", json!({}));
+    let spec = json!({
+        "initContainers": [{"name": "init", "command": report("init")}],
+        "lifecycle": {"postStart": {"exec": {"command": report("hook")}}},
+    });
+    let script = format!("until [ -e hook ]; do sleep 0.05; done; cat init hook; {status}");
+    put(&machine, "several", "default", &script, spec);
+    machine.until_state("plain", "Running");
+    let id = fs::metadata(machine.sandbox("plain", 0)).unwrap().uid();
+    assert!(id >= 0x7fff_0000, "{id}");
+    let ids = format!("\t{id}").repeat(4);
+    let capabilities = ["Inh", "Prm", "Eff", "Bnd", "Amb"]
+        .map(|set| format!("Cap{set}:\t{:016}\n", 0))
+        .concat();
+    let expected = format!(
+        "Uid:{ids}\nGid:{ids}\nGroups:\t \n{capabilities}NoNewPrivs:\t1\nstoa-default stoa-default\n"
+    );
+    assert_eq!(exec(&machine, "plain", status), expected);
+    assert_eq!(output(&machine, "several"), expected.repeat(3));
+}
+
+fn each_namespace_keeps_its_own_id() {
+    let mut machine = Machine::started();
+    let id = |machine: &Machine, name, namespace| {
+        put(machine, name, namespace, "id -u", json!({}));
+        output(machine, name)
+    };
+    let first = id(&machine, "a", "team-a");
+    machine.kill();
+    machine.start();
+    assert_ne!(id(&machine, "b", "team-b"), first);
+    assert_eq!(id(&machine, "c", "team-a"), first);
+}
+
+fn only_its_own_files_and_processes_are_visible() {
+    let mut machine = Machine::new();
+    fs::set_permissions(machine.data.path(), Permissions::from_mode(0o700)).unwrap();
+    let data = machine.data.path().join("below/closed");
+    machine.start_with(|options| options.data_dir.clone_from(&data));
+    put(&machine, "other", "team-a", "sleep 1000", json!({}));
+    machine.until_state("other", "Running");
+    // `$$` is the shell's: the command of a plain task is not expanded.
+    let script = "cd /; echo own > $HOME/file; cat $STOA_SANDBOX/file; ls $HOME/../..; ls $HOME/..; \
+                  test -e /proc/$$; test ! -e /proc/$PPID; echo $$ > /dev/stderr";
+    put(&machine, "t", "team-b", script, json!({}));
+    machine.until_state("t", "Finished");
+    let output = fs::read_to_string(data.join("sandboxes/uid-t.0/stdout")).unwrap();
+    assert_eq!(output, "own\nsandboxes\nuid-t.0\n");
+    machine
+        .cluster
+        .put("other", &json!({"spec": {"killed": true}}));
+    machine.until_state("other", "Killed");
+}
+
+fn fetched_files_and_volumes_are_writable() {
+    let machine = Machine::started();
+    let [source, outside, path] =
+        ["source", "outside", "app.tar"].map(|name| machine.data.path().join(name));
+    fs::create_dir_all(source.join("deep")).unwrap();
+    fs::write(source.join("deep/file"), "fetched\n").unwrap();
+    fs::write(&outside, "").unwrap();
+    symlink(&outside, source.join("link")).unwrap();
+    let mut archive = tar::Builder::new(fs::File::create(&path).unwrap());
+    archive.follow_symlinks(false);
+    archive.append_dir_all("app", &source).unwrap();
+    archive.finish().unwrap();
+    let spec = json!({
+        "uris": [{"value": path}],
+        "volumes": [
+            {"name": "v", "emptyDir": {}},
+            {"name": "facts", "downwardAPI": {"defaultMode": 0o400, "items": [{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]}},
+        ],
+        "volumeMounts": [
+            {"name": "v", "mountPath": "whole"},
+            {"name": "v", "mountPath": "part", "subPath": "a/b"},
+            {"name": "facts", "mountPath": "facts"},
+        ],
+    });
+    let script =
+        "echo more >> app/deep/file; cp app/deep/file $HOME/part/; cat whole/a/b/file facts/name";
+    put(&machine, "t", "default", script, spec);
+    assert_eq!(output(&machine, "t"), "fetched\nmore\nt");
+    assert_eq!(fs::metadata(outside).unwrap().uid(), 0);
+}
+
+fn the_working_directory_is_entered_without_privileges() {
+    let machine = Machine::started();
+    let closed = tempfile::tempdir().unwrap();
+    fs::set_permissions(closed.path(), Permissions::from_mode(0o700)).unwrap();
+    let inner = closed.path().join("inner");
+    fs::create_dir(&inner).unwrap();
+    put(
+        &machine,
+        "t",
+        "default",
+        "true",
+        json!({"workingDir": inner}),
+    );
+    let status = machine.until_state("t", "Failed");
+    assert!(
+        status["message"]
+            .as_str()
+            .unwrap()
+            .contains("Permission denied"),
+        "{status}"
+    );
+    // The same for a command that joins later, when the directory has become a link.
+    let spec = json!({"workingDir": "work", "initContainers": [{"name": "init", "command": ["mkdir", "work"]}]});
+    put(&machine, "u", "default", "sleep 1000", spec);
+    super::wait::until_true("exec works", || exec(&machine, "u", "echo in") == "in\n");
+    let work = machine.sandbox("u", 0).join("work");
+    fs::remove_dir(&work).unwrap();
+    symlink(&inner, &work).unwrap();
+    assert_eq!(exec(&machine, "u", "echo in"), "");
+}
