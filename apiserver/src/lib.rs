@@ -32,6 +32,8 @@ pub mod verbs;
 
 pub mod read;
 
+mod scope;
+
 pub mod world;
 
 pub mod admission;

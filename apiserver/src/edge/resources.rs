@@ -25,6 +25,7 @@ use super::warrant::{Standing, Warrant};
 use super::{extras, inside, reviews, socket, watch};
 use crate::ambient;
 use crate::call::{Annotations, Call, Reply, Verb};
+use crate::scope::Scope;
 
 /// Answers a request on a resource.
 pub(crate) async fn answer(
@@ -176,6 +177,7 @@ fn start_watch(
         params.field_selector += &format!("{comma}metadata.name={name}");
     }
     let ask = watch::Ask {
+        scope: Scope::of(&resource, warrant.attributes()),
         resource,
         namespace: place.namespace,
         params,
@@ -204,7 +206,7 @@ async fn call(
         place,
         params,
         verb,
-        ..
+        warrant,
     } = asked;
     let verb =
         engine_verb(verb).ok_or_else(|| Failure::method_not_allowed(&resource.gr(), verb))?;
@@ -240,7 +242,10 @@ async fn call(
         encoding,
         shape,
     };
-    let reply = context.engine.call(call).await?;
+    let mut reply = context.engine.call(call).await?;
+    if matches!(verb, Verb::Get | Verb::List) {
+        reply = Scope::of(&resource, warrant.attributes()).restrict(reply)?;
+    }
     if let (
         Some(record),
         Reply::Object {
@@ -250,19 +255,15 @@ async fn call(
     {
         record.created(object);
     }
-    if let Reply::List(list) = reply {
-        return if answer::is_streamed(&list, look) {
-            Ok(answer::streamed(
-                list,
-                &resource,
-                gzip,
-                context.limits.request,
-            ))
-        } else {
-            answer::reply(Reply::List(list), look)
-        };
+    match reply {
+        Reply::List(list) if answer::is_streamed(&list, look) => {
+            let limit = context.limits.request;
+            Ok(answer::streamed(list, &resource, gzip, limit))
+        }
+        Reply::List(_) | Reply::Object { .. } | Reply::Status { .. } | Reply::Encoded { .. } => {
+            answer::reply(reply, look)
+        }
     }
-    answer::reply(reply, look)
 }
 
 /// The client's program. It becomes the field manager if the request names none.

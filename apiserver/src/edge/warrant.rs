@@ -105,6 +105,11 @@ impl Warrant {
         }
     }
 
+    /// What the request was authorised for.
+    pub(crate) fn attributes(&self) -> &Attributes {
+        &self.attributes
+    }
+
     /// The user of a client certificate. None for another credential, and for one who impersonates.
     pub(crate) fn certified(&self) -> Option<&User> {
         match &self.standing {

@@ -30,6 +30,7 @@ use super::warden::Care;
 use crate::ambient;
 use crate::engine::Engine;
 use crate::hub::{Hub, Interest};
+use crate::scope::Scope;
 use crate::table::Include;
 
 /// The shortest default duration of a watch. A random part of up to the same length is added, so
@@ -41,6 +42,7 @@ const LIFE_S: u64 = 1800;
 pub(crate) struct Ask {
     pub(crate) resource: Arc<Descriptor>,
     pub(crate) namespace: Option<String>,
+    pub(crate) scope: Scope,
     pub(crate) params: Params,
     pub(crate) shape: Shape,
     pub(crate) seat: Seat,
@@ -55,6 +57,7 @@ pub(crate) fn start(ask: Ask, engine: &Engine, hub: Hub) -> Result<Response, Fai
     let Ask {
         resource,
         namespace,
+        scope,
         params,
         shape,
         seat,
@@ -93,6 +96,7 @@ pub(crate) fn start(ask: Ask, engine: &Engine, hub: Hub) -> Result<Response, Fai
     let mut watch = Watch {
         store,
         hub,
+        scope,
         lines,
         bookmarks: params.allow_bookmarks,
         marks_initial: params.send_initial_events == Some(true),

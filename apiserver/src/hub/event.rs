@@ -65,6 +65,12 @@ impl Event {
         self.change.revision
     }
 
+    /// The object's key.
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        &self.change.key
+    }
+
     /// The parts of the object's key; none if it is no object.
     #[must_use]
     pub fn parts(&self) -> Option<keys::Parts<'_>> {

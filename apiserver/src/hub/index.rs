@@ -1,6 +1,6 @@
 //! Finds the watches that a change concerns.
 //!
-//! Each watch is indexed once, under its most selective condition. A change reads only the index
+//! Each watch is indexed once, by namespace and most selective condition. A change reads only the index
 //! entries that match it: a thousand agents that each watch their own tasks cost nothing for each
 //! other's changes.
 
@@ -39,23 +39,24 @@ impl Interest {
     }
 
     fn drawer(&self) -> Drawer {
-        if let Some((path, value)) = self.selector.narrowest() {
-            Drawer::Field(path.to_owned(), value.to_owned())
+        let condition = if let Some((path, value)) = self.selector.narrowest() {
+            Condition::Field(path.to_owned(), value.to_owned())
         } else if let Some(name) = self.selector.exact_field("metadata.name") {
-            Drawer::Name(name.to_owned())
-        } else if let Some(namespace) = &self.namespace {
-            Drawer::Namespace(namespace.clone())
+            Condition::Name(name.to_owned())
         } else {
-            Drawer::All
-        }
+            Condition::None
+        };
+        (self.namespace.clone(), condition)
     }
 }
 
-/// An entry of the index.
+/// An entry of the index: the namespace of its watches (none for all), and their condition.
+type Drawer = (Option<String>, Condition);
+
+/// The most selective condition of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Drawer {
-    All,
-    Namespace(String),
+enum Condition {
+    None,
     Name(String),
     Field(String, String),
 }
@@ -99,7 +100,7 @@ impl<W> Index<W> {
         self.next += 1;
         let cabinet = self.resources.entry(resource(interest)).or_default();
         let drawer = interest.drawer();
-        if let Drawer::Field(path, _) = &drawer {
+        if let Condition::Field(path, _) = &drawer.1 {
             *cabinet.fields.entry(path.clone()).or_default() += 1;
         }
         cabinet
@@ -119,7 +120,7 @@ impl<W> Index<W> {
         if watchers.is_empty() {
             cabinet.drawers.remove(&drawer);
         }
-        if let Drawer::Field(path, _) = &drawer
+        if let Condition::Field(path, _) = &drawer.1
             && let Some(count) = cabinet.fields.get_mut(path)
         {
             *count -= 1;
@@ -168,25 +169,27 @@ impl<W> Index<W> {
         let Some(cabinet) = self.resources.get(&key) else {
             return Vec::new();
         };
-        let mut wanted = vec![Drawer::All, Drawer::Name(parts.name.to_owned())];
-        wanted.extend(
-            parts
-                .namespace
-                .map(|namespace| Drawer::Namespace(namespace.to_owned())),
-        );
+        let mut wanted = vec![Condition::None, Condition::Name(parts.name.to_owned())];
         for path in cabinet.fields.keys() {
             // Old and new value: a watch for the old one must learn that the object no longer
             // matches.
             let values = [event.new_value(), event.old_value()];
             let present = values.into_iter().flatten();
-            wanted.extend(present.map(|value| Drawer::Field(path.clone(), value_at(value, path))));
+            wanted
+                .extend(present.map(|value| Condition::Field(path.clone(), value_at(value, path))));
         }
         wanted.sort();
         wanted.dedup();
-        wanted
-            .iter()
-            .filter_map(|drawer| cabinet.drawers.get(drawer))
-            .collect()
+        let mut found = Vec::new();
+        for condition in wanted {
+            let mut drawer = (None, condition);
+            found.extend(cabinet.drawers.get(&drawer));
+            if let Some(namespace) = parts.namespace {
+                drawer.0 = Some(namespace.to_owned());
+                found.extend(cabinet.drawers.get(&drawer));
+            }
+        }
+        found
     }
 }
 
@@ -245,6 +248,8 @@ mod tests {
             ("ns", interest("tasks", Some("a"), "")),
             ("other-ns", interest("tasks", Some("b"), "")),
             ("name", interest("tasks", Some("a"), "metadata.name=x")),
+            ("name-in-b", interest("tasks", Some("b"), "metadata.name=x")),
+            ("a1-in-c", interest("tasks", Some("c"), "spec.agent=a1")),
             ("a1", interest("tasks", None, "spec.agent=a1")),
             (
                 "a2",

@@ -58,6 +58,7 @@ const ORDERS: &[Order] = &[
                 "impersonation",
                 "hub",
                 "read",
+                "scope",
                 "render",
                 "world",
             ],

@@ -23,6 +23,7 @@ use super::lines::{self, Lines};
 use crate::ambient;
 use crate::edge::turns::Seat;
 use crate::hub::{Cut, Event, Hub, Interest, Joined, Kind};
+use crate::scope::Scope;
 
 /// The time between bookmarks. It is much shorter than the kept history, so that an idle watcher's
 /// revision never expires.
@@ -59,6 +60,8 @@ pub(super) enum Phase {
 pub(super) struct Watch {
     pub(super) store: Store,
     pub(super) hub: Hub,
+    /// Every object must lie within it, however it was found.
+    pub(super) scope: Scope,
     pub(super) lines: Lines,
     pub(super) bookmarks: bool,
     /// True if the client expects a bookmark at the end of the initial state.
@@ -156,7 +159,7 @@ impl Watch {
         for item in rest(&view, (&prefix, among.as_deref()), after.as_ref()) {
             let item = self.hub.vault().open(item);
             seen += 1;
-            if selects(interest, &item) {
+            if self.scope.contains(&item.key) && selects(interest, &item) {
                 piece.extend_from_slice(&self.lines.encode(Kind::Added, &item));
             }
             last = Some(item.key);
@@ -287,10 +290,11 @@ impl Watch {
             return Bytes::new();
         }
         self.sent = event.revision();
-        let Some(kind) = event.kind_for(&interest.selector) else {
+        if !self.scope.contains(event.key()) {
             return Bytes::new();
-        };
-        self.lines.event(event, kind)
+        }
+        let kind = event.kind_for(&interest.selector);
+        kind.map_or_else(Bytes::new, |kind| self.lines.event(event, kind))
     }
 }
 

@@ -1,0 +1,93 @@
+//! The last check before stored objects are sent to a caller.
+//!
+//! A read is authorised for one resource, and perhaps for one namespace and one name. Indexes, caches and replays only
+//! find candidates. Each candidate must lie within that scope, so that a fault in one of them cannot disclose it.
+
+use objects::keys;
+use objects::object::Form;
+use objects::registry::Descriptor;
+use objects::status::Failure;
+use objects::user::Attributes;
+
+use crate::call::Reply;
+
+/// The objects that a read is authorised for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Scope {
+    /// What their keys begin with: the resource, and the namespace if there is one.
+    prefix: bytes::Bytes,
+    name: Option<String>,
+}
+
+impl Scope {
+    /// The scope of a request that the authoriser has allowed with these attributes.
+    pub(crate) fn of(resource: &Descriptor, allowed: &Attributes) -> Self {
+        let namespace = Some(allowed.namespace.as_str());
+        let namespace = namespace.filter(|own| resource.namespaced && !own.is_empty());
+        Self {
+            prefix: keys::list(resource, namespace),
+            name: Some(allowed.name.clone()).filter(|name| !name.is_empty()),
+        }
+    }
+
+    /// True if the object with this key may be sent.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        let is_named = |name: &String| keys::parse(key).is_some_and(|parts| parts.name == name);
+        key.starts_with(&self.prefix) && self.name.as_ref().is_none_or(is_named)
+    }
+
+    /// The response to a get or list, without objects outside the scope.
+    ///
+    /// # Errors
+    /// 500 if the single object of the response is outside it.
+    pub(crate) fn restrict(&self, mut reply: Reply) -> Result<Reply, Failure> {
+        match &mut reply {
+            Reply::List(list) => list.items.retain(|item| self.contains(&item.key)),
+            Reply::Object {
+                object: Form::Stored(item),
+                ..
+            } if !self.contains(&item.key) => {
+                return Err(Failure::internal("the object is not the requested one"));
+            }
+            Reply::Object { .. } | Reply::Status { .. } | Reply::Encoded { .. } => {}
+        }
+        Ok(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contains_only_the_authorised_namespace_and_name() {
+        let secrets = Descriptor {
+            plural: "secrets".into(),
+            namespaced: true,
+            ..Descriptor::default()
+        };
+        let stored = [
+            ("secrets", "a", "x"),
+            ("secrets", "a", "y"),
+            ("secrets", "ab", "x"),
+            ("configmaps", "a", "x"),
+        ];
+        for (namespace, name, expected) in [
+            ("", "", [true, true, true, false]),
+            ("a", "", [true, true, false, false]),
+            ("", "x", [true, false, true, false]),
+            ("a", "x", [true, false, false, false]),
+        ] {
+            let allowed = Attributes {
+                namespace: namespace.into(),
+                name: name.into(),
+                ..Attributes::default()
+            };
+            let scope = Scope::of(&secrets, &allowed);
+            let found = stored.map(|(plural, namespace, name)| {
+                scope.contains(&keys::object("", plural, Some(namespace), name))
+            });
+            assert_eq!(found, expected, "{namespace}/{name}");
+        }
+    }
+}
