@@ -285,9 +285,9 @@ impl Engine {
     /// As `call`; `details.causes[].field` names the operation or guard.
     pub async fn transaction(&self, call: TransactionCall) -> Result<Reply, Failure> {
         let input = parse_body(&call.body, TRANSACTION_BYTES_MAX)?;
+        let has_id = input.value["requestId"].is_string();
+        let named = has_id.then(|| ids::seed_of(&call.user.name, &input.value));
         let bundle: manifests::bundle::Transaction = body::shaped(input.value, "a transaction")?;
-        let request_id = bundle.request_id.as_deref();
-        let named = request_id.map(|id| ids::seed_of(&call.user.name, id));
         let registry = self.registry();
         let validation = call.params.field_validation;
         let parsed = transaction::plan(

@@ -1,6 +1,7 @@
 //! Ids and names derived from one random seed. A request that is computed twice thus uses the same
 //! ones, so that a retry after a conflict or a lost answer cannot create a second object.
 
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 /// The characters of names that Kubernetes generates: no vowels, no similar ones.
@@ -53,14 +54,15 @@ impl Ids {
     }
 }
 
-/// The seed for a client's `requestId`, which may be any text and usually is a UUID. It also
-/// depends on the user, so nobody can use another's id to suppress a request or read its answer.
+/// The seed for a transaction with a `requestId`. It depends on the user and on the whole body, id included, so
+/// that a repeated id only ever returns the outcome of the same operations of the same user.
 #[must_use]
-pub fn seed_of(user: &str, request_id: &str) -> u128 {
+pub fn seed_of(user: &str, body: &Value) -> u128 {
     let hash = Sha256::new()
         .chain_update(user.len().to_be_bytes())
         .chain_update(user)
-        .chain_update(request_id)
+        // Keys are sorted, so the client's formatting does not count.
+        .chain_update(body.to_string())
         .finalize();
     u128::from_be_bytes(hash[..16].try_into().expect("a SHA-256 has 32 bytes"))
 }

@@ -170,6 +170,18 @@ impl Policy {
         }
     }
 
+    /// True if no request of this user is recorded, whatever it is.
+    #[must_use]
+    pub fn ignores(&self, user: Option<&User>) -> bool {
+        let is_unconditional = |rule: &Rule| {
+            let lists = [&rule.verbs, &rule.namespaces, &rule.non_resource_urls];
+            rule.resources.is_empty() && lists.iter().all(|list| list.is_empty())
+        };
+        let mut rules = self.rules.iter().filter(|rule| rule.fits_user(user));
+        let first = rules.find(|rule| rule.level != Level::None || is_unconditional(rule));
+        first.is_none_or(|rule| rule.level == Level::None)
+    }
+
     /// The decision about a request.
     #[must_use]
     pub fn decide(&self, user: Option<&User>, asked: Asked<'_>) -> Decision {
@@ -207,15 +219,18 @@ impl Rule {
         }
     }
 
-    fn fits(&self, user: Option<&User>, asked: Asked<'_>) -> bool {
+    fn fits_user(&self, user: Option<&User>) -> bool {
         let name = user.map_or("system:anonymous", |user| user.name.as_str());
         let in_group = |group: &String| match user {
             Some(user) => user.is_in(group),
             None => group == "system:unauthenticated",
         };
-        if !among(&self.users, name)
-            || !(self.user_groups.is_empty() || self.user_groups.iter().any(in_group))
-        {
+        among(&self.users, name)
+            && (self.user_groups.is_empty() || self.user_groups.iter().any(in_group))
+    }
+
+    fn fits(&self, user: Option<&User>, asked: Asked<'_>) -> bool {
+        if !self.fits_user(user) {
             return false;
         }
         match asked {

@@ -2,6 +2,7 @@
 //! file. A full queue slows requests down, but loses no record of them.
 
 mod file;
+mod transaction;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -79,6 +80,8 @@ struct Head {
     source: String,
     agent: String,
     received: Timestamp,
+    /// The parts of a transaction.
+    operations: Mutex<Vec<transaction::Operation>>,
 }
 
 impl Audit {
@@ -132,6 +135,7 @@ impl Audit {
                 .unwrap_or_default()
                 .to_owned(),
             received: ambient::now(),
+            operations: Mutex::default(),
         };
         Record {
             audit: Arc::clone(self),
@@ -208,11 +212,12 @@ impl Record {
     /// Writes the record at the end of the request. A watch has one at its beginning and one at its
     /// end.
     pub(crate) async fn finish(self, response: Response, is_panic: bool) -> Response {
+        let code = response.status().as_u16();
+        self.finish_operations(code).await;
         let decision = self.decision();
         if decision.level == Level::None {
             return response;
         }
-        let code = response.status().as_u16();
         if self.lock().is_watch() && response.status().is_success() {
             return self.watch(response, code, decision).await;
         }
@@ -286,6 +291,10 @@ impl Record {
     }
 
     fn line(&self, stage: Stage, code: u16) -> Message {
+        self.line_of(&self.lock(), stage, code)
+    }
+
+    fn line_of(&self, noted: &Noted, stage: Stage, code: u16) -> Message {
         let head = &self.head;
         let event = Event {
             id: head.id.to_str().unwrap_or("-"),
@@ -298,13 +307,18 @@ impl Record {
             received: head.received,
             now: ambient::now(),
         };
-        Message::Line(event.line(&self.lock()))
+        Message::Line(event.line(noted))
     }
 
     async fn send(&self, line: Message) {
         if self.audit.to.send(line).await.is_err() {
             self.audit.lost.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    fn operations(&self) -> MutexGuard<'_, Vec<transaction::Operation>> {
+        let operations = self.head.operations.lock();
+        operations.unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, Noted> {

@@ -148,12 +148,13 @@ async fn transaction(
     let record = request.extensions().get::<Record>().cloned();
     let bytes = context.intake.read(request.into_body(), limit).await?;
     let annotations = record.as_ref().map(Record::annotations);
-    if let Some(record) = record {
-        record.sent(&bytes);
+    let body = Body { bytes, media };
+    if let Some(record) = &record {
+        record.transaction(&body, &context.engine.registry());
     }
     let call = TransactionCall {
         user: asked.user,
-        body: Body { bytes, media },
+        body,
         params,
         now: ambient::now(),
         seed: ambient::seed(),
@@ -163,6 +164,9 @@ async fn transaction(
     let reply = tokio::time::timeout(context.limits.request, context.engine.transaction(call))
         .await
         .map_err(|_elapsed| late())??;
+    if let Some(record) = &record {
+        record.results(&reply);
+    }
     let resource = Descriptor::default();
     answer::reply(
         reply,

@@ -93,8 +93,9 @@ pub fn recall((view, vault): (&View, &Vault), answers: &[Answer], revision: u64)
     let finals = answers.iter().map(|answer| {
         let form = match &answer.shown {
             Shown::Stored(key) => match view.get(key) {
-                Some(item) => Form::Stored(vault.open(item)),
-                None => Form::Value(Value::Null),
+                // The view is a later one if the history has lost that attempt.
+                Some(item) if item.create_revision <= revision => Form::Stored(vault.open(item)),
+                Some(_) | None => Form::Value(Value::Null),
             },
             Shown::Removed(_, value) | Shown::Value(value) => Form::Value(value.clone()),
         };

@@ -161,6 +161,8 @@ pub fn store(
     }
     check_definition(world, write)?;
     let base = metadata::text(&object, "generateName").to_owned();
+    // A name that the request gives is the one that was authorised and admitted.
+    let generated = write.name.is_empty() && metadata::text(&write.input.value, "name").is_empty();
     for attempt in 0..NAMES_TRIED {
         let name = metadata::text(&object, "name").to_owned();
         let key = keys::of(&write.resource, write.namespace.as_deref(), &name);
@@ -168,7 +170,6 @@ pub fn store(
             versions::put(world, write, context, &key, object)?;
             return Ok(key);
         };
-        let generated = !base.is_empty() && name.starts_with(base.get(..58).unwrap_or(&base));
         if !generated || attempt + 1 == NAMES_TRIED {
             let gr = write.resource.gr();
             let failure = match metadata::is_deleting(&present) {

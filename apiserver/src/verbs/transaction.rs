@@ -39,6 +39,15 @@ pub enum Check {
     Epoch(u64),
 }
 
+/// A guard or an operation of a transaction, by its index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// `guards[n]`.
+    Guard(usize),
+    /// `operations[n]`.
+    Operation(usize),
+}
+
 /// Finds the resources of a transaction and checks the permission for each operation.
 ///
 /// # Errors
@@ -62,6 +71,38 @@ pub fn plan(
         writes.push(write.map_err(|failure| failure.within(&format!("operations[{n}]")))?);
     }
     Ok(Plan { guards, writes })
+}
+
+/// Each guard and operation as the request that it stands for: its path in the transaction, what it is authorised
+/// as, and its body. What names no resource of the server is left out.
+#[must_use]
+pub fn requests(transaction: Transaction, registry: &Registry) -> Vec<(Part, Attributes, Value)> {
+    let guards = transaction.guards.into_iter().enumerate();
+    let guards = guards.filter_map(|(n, guard)| {
+        let (Guard::Exists(target, _) | Guard::Absent(target)) = guard else {
+            return None;
+        };
+        let resource = resolve(&target, registry).ok()?;
+        let asked = attributes("get", &resource, &target, "");
+        Some((Part::Guard(n), asked, Value::Null))
+    });
+    let operations = transaction.operations.into_iter().enumerate();
+    let operations = operations.filter_map(|(n, mut operation)| {
+        name_target(&mut operation);
+        let resource = resolve(&operation.target, registry).ok()?;
+        let subresource = operation.subresource.unwrap_or_default();
+        let verb = verbs(operation.verb).last()?;
+        let asked = attributes(verb, &resource, &operation.target, &subresource);
+        Some((Part::Operation(n), asked, operation.body))
+    });
+    guards.chain(operations).collect()
+}
+
+/// Takes the name from the body if the operation has none.
+fn name_target(operation: &mut Operation) {
+    if operation.target.name.is_empty() {
+        metadata::text(&operation.body, "name").clone_into(&mut operation.target.name);
+    }
 }
 
 fn check_head(transaction: &Transaction) -> Result<(), Failure> {
@@ -143,18 +184,16 @@ fn attributes(verb: &str, resource: &Descriptor, target: &Target, subresource: &
 }
 
 fn write(
-    operation: Operation,
+    mut operation: Operation,
     registry: &Registry,
     validation: FieldValidation,
     user: &User,
     authorizer: &Authorizer,
 ) -> Result<Write, Failure> {
     let resource = resolve(&operation.target, registry)?;
+    name_target(&mut operation);
     let subresource = operation.subresource.unwrap_or_default();
-    let mut target = operation.target;
-    if target.name.is_empty() {
-        metadata::text(&operation.body, "name").clone_into(&mut target.name);
-    }
+    let target = operation.target;
     for verb in verbs(operation.verb) {
         authorizer.authorize(user, &attributes(verb, &resource, &target, &subresource))?;
     }
