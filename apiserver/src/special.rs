@@ -4,6 +4,10 @@ pub mod account;
 
 pub mod admission;
 
+pub mod agent;
+
+pub mod author;
+
 pub mod config;
 
 pub mod csr;
@@ -97,7 +101,11 @@ pub fn check(resource: &Descriptor, object: &Value, old: Option<&Value>) -> Vec<
         Special::Rbac => rbac::check(resource, object, old),
         Special::Admission => admission::check(resource, object),
         Special::Event => event::check(resource, object, old),
-        Special::Namespace => namespace::check(object),
+        Special::Namespace => [
+            namespace::check(object),
+            task::level::check_labels(object, old),
+        ]
+        .concat(),
         Special::Lease => lease::check(object),
         Special::Service => service::check(object, old),
         Special::Csr => csr::check(object, old),

@@ -45,6 +45,7 @@ use objects::registry::{Descriptor, Special};
 use objects::status::Failure;
 use serde_json::Value;
 
+use crate::special::author;
 use crate::world::World;
 use crate::write::{Action, Context, Write};
 
@@ -101,6 +102,7 @@ fn decide(world: &mut World, write: &Write, context: &mut Context<'_>) -> Result
         }
         false => write,
     };
+    context.on_behalf_of = author::of_member(world, write, context.user);
     let answer = match write.resource.special == Special::Rbac {
         true => escalation::run(world, write, context)?,
         false => compute(world, write, context)?,

@@ -81,6 +81,12 @@ impl Write {
         keys::of(&self.resource, self.namespace.as_deref(), &self.name)
     }
 
+    /// True for a write of a Task itself, not of a subresource.
+    #[must_use]
+    pub fn is_task(&self) -> bool {
+        self.resource.special == Special::Task && self.subresource.is_empty()
+    }
+
     /// The same write, for the resource as it is served now.
     ///
     /// # Errors
@@ -111,6 +117,8 @@ impl Write {
 pub struct Context<'a> {
     /// The user.
     pub user: &'a User,
+    /// The user for whom a controller makes the present write, if it does.
+    pub on_behalf_of: Option<User>,
     /// The policy that decides what users may do.
     pub authorizer: Authorizer,
     /// The time at which the request arrived.
@@ -128,6 +136,12 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// The user whose permissions count in admission, and whom policies and webhooks see.
+    #[must_use]
+    pub fn requester(&self) -> &User {
+        self.on_behalf_of.as_ref().unwrap_or(self.user)
+    }
+
     /// Checks the permission to create, for verbs that create a missing object.
     ///
     /// # Errors

@@ -8,10 +8,14 @@ use serde_json::{Value, json};
 
 use crate::authorize::DISCOVERY;
 use crate::rbac::GROUP;
-use crate::special::task::rights::{HOST_NETWORKS, USERS};
+use crate::special::task::rights::{AGENT_USERS, HOST_NETWORKS, HOST_PATHS, USERS};
 
 /// Role, and group, of Mesos's clients that show no credentials.
 const MESOS: &str = "stoa:mesos-frameworks";
+
+/// Role of those clients. They are programs of root or of the server's user, who can read the administrator's
+/// credentials anyway.
+const MESOS_LOCAL: &str = "stoa:mesos-local";
 
 const READ: &[&str] = &["get", "list", "watch"];
 
@@ -96,6 +100,8 @@ fn roles() -> Vec<Value> {
     ];
     roles.extend(everybody());
     roles.push(role(MESOS, &[], &frameworks()));
+    let host = on(&["stoa.dev"], &[AGENT_USERS, HOST_PATHS], &["use"]);
+    roles.push(role(MESOS_LOCAL, &[], &[host]));
     roles
 }
 
@@ -210,7 +216,6 @@ fn edit() -> Vec<Value> {
             &["offers/accept", "offers/decline"],
             &["create"],
         ),
-        // A command without an image has both in any case.
         on(&["stoa.dev"], &[HOST_NETWORKS, USERS], &["use"]),
         on(&["stoa.dev"], &inside(), &["create"]),
     ]
@@ -242,6 +247,7 @@ fn bindings() -> Vec<Value> {
             &[AUTHENTICATED, UNAUTHENTICATED],
         ),
         binding(MESOS, MESOS, &[MESOS]),
+        binding(MESOS_LOCAL, MESOS_LOCAL, &[MESOS]),
     ]
 }
 

@@ -40,6 +40,8 @@ pub(crate) struct Request<'a> {
     pub(crate) named: bool,
     /// Plan and answer, but write nothing.
     pub(crate) dry_run: bool,
+    /// False for what the server maintains for itself, such as default roles: no webhook or policy is asked.
+    pub(crate) is_admitted: bool,
     /// The writes that may change quotas.
     pub(crate) writes: &'a [Write],
     /// Receives the notes for the audit log.
@@ -129,6 +131,7 @@ impl Engine {
         let (registry, snapshot) = (self.served.at(&view), self.hooks.at(&view));
         let mut context = Context {
             user: request.user,
+            on_behalf_of: None,
             authorizer: self.authorizer_at(&view),
             now: request.now,
             ids: Ids::new(request.seed),
@@ -136,7 +139,7 @@ impl Engine {
             is_redefined: job.repeats.contains(&Again::Redefined),
             author: request.author,
             desk: Desk {
-                snapshot: Some(&snapshot),
+                snapshot: request.is_admitted.then_some(&*snapshot),
                 rulings: Some(&job.rulings),
                 dry_run: request.dry_run,
             },
@@ -245,6 +248,7 @@ impl<'a> Request<'a> {
             seed: call.seed,
             named: false,
             dry_run: call.params.dry_run,
+            is_admitted: true,
             writes: &[],
             annotations: Some(&call.annotations),
         }
@@ -259,6 +263,7 @@ impl<'a> Request<'a> {
             seed: call.seed,
             named: false,
             dry_run: call.params.dry_run,
+            is_admitted: true,
             writes: &[],
             annotations: Some(&call.annotations),
         }
@@ -279,6 +284,7 @@ impl<'a> Request<'a> {
             seed,
             named: false,
             dry_run: false,
+            is_admitted: false,
             writes: &[],
             annotations: None,
         }

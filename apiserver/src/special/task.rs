@@ -2,8 +2,11 @@
 //! for the run that there is.
 
 mod change;
+pub mod level;
+mod process;
 pub mod rights;
 mod room;
+pub mod security;
 mod size;
 mod tell;
 

@@ -54,7 +54,6 @@ pub fn prepare(
     }
     warnings.extend(hooks::mutate(world, write, context, &mut object, None)?);
     judge::check(resource, &object, None)?;
-    special::task::rights::check(write, context, &object, None)?;
     special::secret::login::admit(world, write, context, &mut object, None)?;
     special::pool::check(world, resource, &object, None)?;
     warnings.extend(hooks::validate(world, write, context, &object, None)?);

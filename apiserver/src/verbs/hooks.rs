@@ -1,13 +1,15 @@
 //! Runs admission on a write, in Kubernetes' order. First come the steps that may change the
-//! object: defaults from limit ranges, then mutating webhooks. The steps that may refuse the final
-//! object follow: limit ranges, policies, validating webhooks, and quotas last.
+//! object: defaults from limit ranges, mutating webhooks, then the confinement of tasks. The steps
+//! that may refuse the final object follow: permissions and security levels, limit ranges, policies,
+//! validating webhooks, and quotas last.
 
 use std::sync::Arc;
 
+use objects::body::Media;
 use objects::registry::Special;
 use objects::registry::builtin::admission::{GROUP, POLICIES, QUOTAS};
 use objects::status::Failure;
-use objects::user::AGENTS;
+use objects::user::{AGENTS, User};
 use objects::{metadata, object};
 use serde_json::{Value, json};
 
@@ -17,9 +19,11 @@ use crate::admission::rulings::Rulings;
 use crate::admission::snapshot::Snapshot;
 use crate::admission::webhooks::{self, Asking, Webhook};
 use crate::admission::{limits, policy, quota, typing};
-use crate::special::naming;
+use crate::special::author::{self, is_remade};
+use crate::special::task::security;
+use crate::special::{agent, naming};
 use crate::world::World;
-use crate::write::{Context, Write};
+use crate::write::{Action, Context, Write};
 
 /// Completes a new object, or one that replaces `old`. Answers warnings.
 ///
@@ -32,26 +36,24 @@ pub fn mutate(
     object: &mut Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Failure> {
-    if is_task(write) && (old.is_none() || is_remade(write, context)) {
+    if write.is_task() && (old.is_none() || is_remade(write, context.user)) {
         let items = limits::items(world.view(), namespace(write));
         limits::fill(&items, object);
     }
     settle_own(world, write, context, object, old)?;
-    let Some((snapshot, rulings)) = concerned(write, context) else {
-        return Ok(Vec::new());
+    let (changed, warnings) = match concerned(write, context) {
+        Some(sources) => ask_mutating(world, write, context, sources, Some(object), old)?,
+        None => (None, Vec::new()),
     };
-    let (changed, warnings) = ask_mutating(
-        world,
-        write,
-        context,
-        (snapshot, rulings),
-        Some(object),
-        old,
-    )?;
     if let Some(changed) = changed {
         *object = changed;
         settle_own(world, write, context, object, old)?;
     }
+    if sets_processes(write, context, old) {
+        let before = before_remake(world, write, context, old);
+        security::confine(world, write, context, object, before.as_ref().or(old));
+    }
+    author::record(write, context.user, object, old);
     Ok(warnings)
 }
 
@@ -66,13 +68,16 @@ pub fn validate(
     object: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Failure> {
-    // The first step of such a write has emptied what the second one fills.
-    let before = old.filter(|_| is_remade(write, context));
-    let before = before.and_then(|_| stored(world, write));
+    let before = before_remake(world, write, context, old);
     let old = before.as_ref().or(old);
+    agent::check(write, context.user, object, old)?;
+    let mut warnings = remarks(write, object, old);
+    if sets_processes(write, context, old) {
+        warnings.extend(security::check(world, write, context, object, old)?);
+    }
     let changed =
         |field: &str| old.is_none_or(|old| old["spec"].get(field) != object["spec"].get(field));
-    if is_task(write)
+    if write.is_task()
         && is_judged(write, context, old)
         && (changed("resources") || changed("limits"))
     {
@@ -82,7 +87,6 @@ pub fn validate(
             return Err(forbidden(write, object, &limits::sentence(&problems)));
         }
     }
-    let mut warnings = remarks(write, object, old);
     if let Some(desk) = concerned(write, context) {
         warnings.extend(ask_validating(
             world,
@@ -134,12 +138,41 @@ fn remarks(write: &Write, object: &Value, old: Option<&Value>) -> Vec<String> {
 
 type Sources<'a> = (&'a Snapshot, &'a Rulings);
 
-/// The webhooks and policies for this write. Writes of the cluster's own programs have none: a
-/// failing webhook must not keep tasks from ending, or leaders from leading.
+/// The webhooks and policies for this write.
 fn concerned<'a>(write: &Write, context: &Context<'a>) -> Option<Sources<'a>> {
     let snapshot = context.desk.snapshot?;
-    let own = || context.user.is_system() || context.user.is_in(AGENTS);
-    (snapshot.concerns(&write.resource) && !own()).then_some((snapshot, context.desk.rulings?))
+    let applies = snapshot.concerns(&write.resource) && !is_exempt(write, context.user);
+    applies.then_some((snapshot, context.desk.rulings?))
+}
+
+/// True for the operations by which the cluster's own programs run it: a failing webhook must not keep tasks from
+/// ending, or leaders from leading. Whatever else they create is admitted like anybody's.
+fn is_exempt(write: &Write, user: &User) -> bool {
+    let resource = &write.resource;
+    let is_record = matches!(
+        resource.special,
+        Special::Event | Special::Lease | Special::Offer
+    );
+    // Status, bindings and offers.
+    let is_report = is_record || !write.subresource.is_empty();
+    if user.is_in(AGENTS) {
+        return is_report;
+    }
+    // Finalizers, retries, evictions, drains and garbage collection.
+    let is_lifecycle = match write.action {
+        Action::Create | Action::Apply | Action::Patch(Media::Apply) => false,
+        Action::Update | Action::Patch(_) | Action::Delete(_) => !is_remade(write, user),
+    };
+    user.is_system() && (is_report || is_lifecycle)
+}
+
+/// A refusal for a controller is 403, whatever the webhook's code. After a 500 it would send the transaction again
+/// until the webhook is back, and its other writes would wait.
+fn definite(write: &Write, context: &Context<'_>, name: &str, failure: Failure) -> Failure {
+    if !context.user.is_system() || failure.is_undecided() || failure.code() == 403 {
+        return failure;
+    }
+    Failure::forbidden(&write.resource.gr(), name, failure.message())
 }
 
 fn asked<'a>(
@@ -161,7 +194,7 @@ fn asked<'a>(
             .as_deref()
             .filter(|_| write.resource.namespaced),
         name: name_of(object, old),
-        user: context.user,
+        user: context.requester(),
         authorizer: &context.authorizer,
         dry_run: context.desk.dry_run,
         object,
@@ -199,6 +232,7 @@ fn ask_mutating(
     put(world, context, rulings, &snapshot.mutating, |asking| {
         webhooks::mutate(asking, &asked, &apply)
     })
+    .map_err(|failure| definite(write, context, name_of(object, old), failure))
 }
 
 fn ask_validating(
@@ -211,12 +245,14 @@ fn ask_validating(
 ) -> Result<Vec<String>, Failure> {
     let asked = asked(write, context, object, old);
     let policies = &snapshot.policies;
-    let mut warnings =
-        rulings.note(|notes| policy::validate(world, policies, context.registry, &asked, notes))?;
+    let refused = |failure| definite(write, context, name_of(object, old), failure);
+    let mut warnings = rulings
+        .note(|notes| policy::validate(world, policies, context.registry, &asked, notes))
+        .map_err(refused)?;
     let said = put(world, context, rulings, &snapshot.validating, |asking| {
         webhooks::validate(asking, &asked)
     });
-    warnings.extend(said?);
+    warnings.extend(said.map_err(refused)?);
     Ok(warnings)
 }
 
@@ -244,30 +280,30 @@ fn charge(
 
 /// True if quotas and limits may refuse this write.
 fn is_judged(write: &Write, context: &Context<'_>, old: Option<&Value>) -> bool {
-    let made_by_controllers = is_task(write) && (old.is_none() || is_remade(write, context));
+    let made_by_controllers = write.is_task() && (old.is_none() || is_remade(write, context.user));
     write.subresource.is_empty()
         && !context.user.is_in(AGENTS)
         && (!context.user.is_system() || made_by_controllers)
 }
 
-/// True when the controllers write the spec of a task as its group has it now. A person has changed the
-/// group, so the task is completed and judged like a new one.
-fn is_remade(write: &Write, context: &Context<'_>) -> bool {
-    let names_command = write.input.value.pointer("/spec/command").is_some();
-    is_task(write) && context.user.is_system() && names_command
-}
-
-/// The object as it was before this transaction.
-fn stored(world: &World, write: &Write) -> Option<Value> {
-    let item = world.view().get(&write.key())?;
-    Some(object::decode(&world.vault().open(item)))
-}
-
-fn is_task(write: &Write) -> bool {
+/// True if a user's write, or a controller's for a user, may change what a task or the members of a group run.
+fn sets_processes(write: &Write, context: &Context<'_>, old: Option<&Value>) -> bool {
     let resource = &write.resource;
     resource.group == manifests::kinds::GROUP
-        && resource.plural == "tasks"
-        && write.subresource.is_empty()
+        && matches!(resource.kind.as_str(), "Task" | "TaskGroup")
+        && is_judged(write, context, old)
+}
+
+/// A task that is remade, as it was before this transaction: the first step has emptied what the second one fills.
+fn before_remake(
+    world: &World,
+    write: &Write,
+    context: &Context<'_>,
+    old: Option<&Value>,
+) -> Option<Value> {
+    old.filter(|_| is_remade(write, context.user))?;
+    let item = world.view().get(&write.key())?;
+    Some(object::decode(&world.vault().open(item)))
 }
 
 fn namespace(write: &Write) -> &str {

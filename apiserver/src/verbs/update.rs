@@ -70,7 +70,6 @@ pub fn replace(
     }
     judge::check(resource, &new, Some(old))?;
     if write.subresource.is_empty() {
-        special::task::rights::check(write, context, &new, Some(old))?;
         special::secret::login::admit(world, write, context, &mut new, Some(old))?;
         special::pool::check(world, resource, &new, Some(old))?;
     }
@@ -138,6 +137,7 @@ fn main(write: &Write, old: &Value, new: &mut Value, context: &Context<'_>) -> R
         set_status(new, old.get("status"));
     }
     special::on_update(resource, new, old, context.user)?;
+    special::task::security::keep(resource, new, old);
     if metadata::is_deleting(old) {
         if resource.special == Special::Definition && !context.user.is_system() {
             special::definition::keep_cleanup(old, new);

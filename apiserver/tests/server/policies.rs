@@ -182,6 +182,8 @@ async fn policies_warn_and_leave_notes_in_the_audit_log() {
         [
             (201, json!({"sizes/size": "1"})),
             (201, json!({"sizes/size": "2", key: failure})),
+            (200, json!({"stoa.dev/transaction": "operations[0]"})),
+            (200, json!({"stoa.dev/transaction": "operations[1]"})),
             (200, json!({"sizes/size": "1, 2", key: failure})),
         ]
     );

@@ -1,0 +1,56 @@
+//! Agent: what an agent may write to its own object. Cordon, taints, drain and maintenance are the administrator's.
+
+use manifests::kinds::GROUP;
+use objects::metadata;
+use objects::status::Failure;
+use objects::user::{AGENTS, User};
+use serde_json::{Map, Value};
+
+use crate::write::Write;
+
+/// Fields of the spec that come from the agent's command line.
+const OWN: [&str; 2] = ["attributes", "reserved"];
+
+/// With an owner that is gone, the garbage collector would delete the object, and the agent could register again
+/// without its cordon.
+const METADATA: [&str; 4] = ["ownerReferences", "finalizers", "labels", "annotations"];
+
+/// Checks that an agent writes only the fields that it reports.
+///
+/// # Errors
+/// 403 with the other fields.
+pub fn check(write: &Write, user: &User, new: &Value, old: Option<&Value>) -> Result<(), Failure> {
+    let resource = &write.resource;
+    let is_own_object = user.is_in(AGENTS) && resource.group == GROUP && resource.kind == "Agent";
+    if !is_own_object || !write.subresource.is_empty() {
+        return Ok(());
+    }
+    let old = old.unwrap_or(&Value::Null);
+    let specs = [old, new].map(|object| object["spec"].as_object());
+    let spec = specs.into_iter().flatten().flat_map(Map::keys);
+    let spec = spec.map(String::as_str).filter(|name| !OWN.contains(name));
+    let fields = spec.map(|name| ("spec", name));
+    let mut changed: Vec<String> = fields
+        .chain(METADATA.map(|name| ("metadata", name)))
+        .filter(|&(part, name)| set(&old[part][name]) != set(&new[part][name]))
+        .map(|(part, name)| format!("{part}.{name}"))
+        .collect();
+    changed.sort();
+    changed.dedup();
+    if changed.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "an agent may set only spec.attributes and spec.reserved of its own object, not {}",
+        changed.join(", ")
+    );
+    let name = metadata::text(new, "name");
+    Err(Failure::forbidden(&resource.gr(), name, &text))
+}
+
+/// The value, unless it is absent, false or empty.
+fn set(value: &Value) -> Option<&Value> {
+    let is_empty =
+        value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
+    (!value.is_null() && *value != false && !is_empty).then_some(value)
+}
