@@ -80,6 +80,7 @@ pub mod service;
 
 pub mod backup;
 
+pub use edge::extras::CLUSTER_ROUTES;
 pub use service::{
     AuditOptions, Bootstrap, EnlistError, Handle, Leadership, Limits, Options, RunError, Service,
     StartError,

@@ -28,33 +28,36 @@ use crate::call::TransactionCall;
 use crate::heartbeats::Ask;
 use crate::{ambient, members};
 
+/// Cluster-scoped resources and subresources of `stoa.dev` that have verbs of their own. Discovery does not list them.
+pub const CLUSTER_ROUTES: [&str; 12] = [
+    "transactions",
+    "join",
+    "jointokens",
+    "authorities",
+    "heartbeats",
+    "members",
+    "datakeys",
+    "agents/heartbeat",
+    "agents/inventory",
+    "agents/line",
+    "agents/metrics",
+    "agents/config",
+];
+
 /// True if the place has a verb of its own.
 pub(crate) fn serves(place: &Place) -> bool {
-    let resource = (
-        place.resource.as_str(),
-        place.subresource.as_deref().unwrap_or_default(),
-    );
     if is_token_request(place) {
         return true;
     }
+    let is_at = |route: &&str| match route.split_once('/') {
+        Some((resource, sub)) => {
+            place.resource == resource && place.subresource.as_deref() == Some(sub)
+        }
+        None => place.resource == *route,
+    };
     let is_ours = place.group == GROUP
         && place.version == manifests::kinds::VERSION
-        && matches!(
-            resource,
-            (
-                "transactions"
-                    | "join"
-                    | "jointokens"
-                    | "authorities"
-                    | "heartbeats"
-                    | "members"
-                    | "datakeys",
-                _
-            ) | (
-                "agents",
-                "heartbeat" | "inventory" | "line" | "metrics" | "config"
-            )
-        );
+        && CLUSTER_ROUTES.iter().any(is_at);
     is_ours
         || running::question(place).is_some()
         || inside::verb(place).is_some()

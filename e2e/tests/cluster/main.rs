@@ -14,6 +14,7 @@ mod deleting;
 mod external;
 mod formats;
 mod inside;
+mod isolation;
 mod lines;
 mod logs;
 mod lost_agent;

@@ -1,0 +1,75 @@
+//! Non-interference of tenants. Namespace A is full of a marker and keeps changing, while an administrator of B tries
+//! every route, on the leader and on a follower. No response may hold the marker, and nothing of A may change.
+//!
+//! Routes come from discovery and from the servers' own tables. A new kind is covered by itself, or the test fails and
+//! asks for a sample of it.
+
+mod api;
+mod mesos;
+mod tenant;
+mod transport;
+
+use e2e::cluster::{Cluster, Plan};
+use e2e::{Outcome, fault, machine};
+
+use self::tenant::Tenant;
+
+const A: &str = "team-a";
+const B: &str = "team-b";
+
+/// What only objects of A contain. B never sends it, so no response can repeat it.
+const MARKER: &str = "marker-of-a";
+
+/// What objects of B contain. It shows that B's requests work.
+const OWN: &str = "marker-of-b";
+
+#[test]
+fn a_tenant_neither_reads_nor_changes_another() {
+    machine::alone(async || {
+        let plan = Plan::new(3, 1).mesos().resources("cpus=4;mem=4Gi");
+        let cluster = Cluster::start(plan).await?;
+        let leader = cluster.leader().await?;
+        let mut followers = cluster.server_names().into_iter();
+        let follower = followers.find(|name| *name != leader).unwrap();
+        let admin = cluster.client(&leader).await?;
+        let resources = api::discover(&admin).await?;
+        let a = Tenant::fill(&admin, &resources, A, MARKER).await?;
+        let b = Tenant::fill(&admin, &resources, B, OWN).await?;
+        let framework = mesos::subscribe(&cluster.mesos_address(&leader)?, &a).await?;
+        let requests = api::requests(&admin, &resources).await?;
+        let before = a.snapshot(&admin, &resources).await?;
+        let attempts = async {
+            for server in [&leader, &follower] {
+                let client = transport::Client::new(&cluster, server, &b.token).await?;
+                api::send_all(&client, &requests).await?;
+                mesos::send_all(&cluster.mesos_address(server)?, &b, &framework.id).await?;
+            }
+            Ok(())
+        };
+        let changes = futures::future::try_join(a.change(&admin), b.change(&admin));
+        tokio::select! {
+            outcome = attempts => outcome,
+            outcome = changes => outcome.map(drop),
+        }?;
+        let after = a.snapshot(&admin, &resources).await?;
+        let differs = before
+            .iter()
+            .find(|(key, old)| after.get(*key) != Some(old));
+        fault::ensure(before == after, || {
+            let now = differs.map(|(key, _)| after.get(key));
+            format!(
+                "A has changed: {differs:?} is now {now:?}, among {:?}",
+                after.keys()
+            )
+        })?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
+/// Fails if a response holds A's marker.
+fn check(request: &impl std::fmt::Debug, response: &str) -> Outcome<()> {
+    fault::ensure(!response.contains(MARKER), || {
+        format!("{request:?} discloses A: {response}")
+    })
+}

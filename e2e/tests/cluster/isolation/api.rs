@@ -1,0 +1,280 @@
+//! B's requests to the API: every resource with every verb and selector, in B, in A and in all namespaces.
+
+use std::collections::BTreeSet;
+
+use e2e::{Outcome, connect, fault};
+use futures::{StreamExt, TryStreamExt, stream};
+use objects::running::{INSIDE, QUESTIONS};
+use serde_json::{Value, json};
+
+use super::transport::{Client, Request, Transport};
+use super::{A, B, MARKER, OWN, check};
+
+/// Most of them are watches, which wait for their timeout.
+const AT_A_TIME: usize = 96;
+
+const REPRESENTATIONS: [&str; 5] = [
+    "application/json",
+    "application/yaml,application/json",
+    "application/vnd.kubernetes.protobuf,application/json",
+    "application/json;as=Table;v=v1;g=meta.k8s.io",
+    "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,\
+     application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io",
+];
+
+const TRANSPORTS: [Transport; 3] = [Transport::Http1, Transport::Http2, Transport::WebSocket];
+
+/// A resource or subresource of discovery.
+#[derive(Debug)]
+pub(super) struct Resource {
+    pub(super) group_version: String,
+    pub(super) plural: String,
+    subresource: Option<String>,
+    namespaced: bool,
+    verbs: Vec<String>,
+}
+
+impl Resource {
+    fn has(&self, verb: &str) -> bool {
+        self.verbs.iter().any(|own| own == verb)
+    }
+
+    /// True if each tenant has an object `x` of it. Only the allocator makes offers: A's Mesos framework gets them.
+    pub(super) fn is_filled(&self) -> bool {
+        self.namespaced && self.has("list") && self.plural != "offers"
+    }
+
+    pub(super) fn collection(&self, namespace: Option<&str>) -> String {
+        let place = namespace.map(|name| format!("/namespaces/{name}"));
+        let (root, place) = (root(&self.group_version), place.unwrap_or_default());
+        format!("{root}{place}/{}", self.plural)
+    }
+}
+
+fn root(group_version: &str) -> String {
+    let base = if group_version == "v1" { "api" } else { "apis" };
+    format!("/{base}/{group_version}")
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap().to_owned()
+}
+
+pub(super) async fn discover(admin: &kube::Client) -> Outcome<Vec<Resource>> {
+    let groups = connect::get_json(admin, "/apis").await?;
+    let versions = items(&groups["groups"]).flat_map(|group| items(&group["versions"]));
+    let versions = versions.map(|version| text(&version["groupVersion"]));
+    let mut found = Vec::new();
+    for group_version in std::iter::once("v1".to_owned()).chain(versions) {
+        let list = connect::get_json(admin, &root(&group_version)).await?;
+        found.extend(items(&list["resources"]).map(|one| {
+            let name = text(&one["name"]);
+            let mut parts = name.split('/').map(str::to_owned);
+            Resource {
+                group_version: group_version.clone(),
+                plural: parts.next().unwrap(),
+                subresource: parts.next(),
+                namespaced: one["namespaced"] == true,
+                verbs: items(&one["verbs"]).map(text).collect(),
+            }
+        }));
+    }
+    Ok(found)
+}
+
+/// All requests. Representations and transports take turns, so that each resource and each kind of read meets all.
+pub(super) async fn requests(
+    admin: &kube::Client,
+    resources: &[Resource],
+) -> Outcome<Vec<Request>> {
+    let mut all = Vec::new();
+    for resource in resources {
+        if resource.has("list") {
+            all.extend(reads(admin, resource).await?);
+        }
+        all.extend(of_objects(resource));
+    }
+    let paths = connect::get_json(admin, "/").await?;
+    all.extend(items(&paths["paths"]).map(|path| Request::get(text(path))));
+    all.extend(undiscovered());
+    let mut watches = 0;
+    for (n, request) in all.iter_mut().enumerate() {
+        let is_watch = request.path.contains("timeoutSeconds");
+        watches += usize::from(is_watch);
+        let (turn, transports) = if is_watch { (watches, 3) } else { (n, 2) };
+        request.transport = TRANSPORTS[turn % transports];
+        if request.method == "GET" {
+            request.accept = REPRESENTATIONS[turn % REPRESENTATIONS.len()];
+        }
+    }
+    Ok(all)
+}
+
+/// Lists and watches with every selector that A's object matches.
+async fn reads(admin: &kube::Client, resource: &Resource) -> Outcome<Vec<Request>> {
+    let in_a = resource.collection(resource.namespaced.then_some(A));
+    let page = connect::get_json(admin, &format!("{in_a}?limit=1")).await?;
+    let revision = text(&page["metadata"]["resourceVersion"]);
+    let token = page["metadata"]["continue"].as_str().unwrap_or_default();
+    let watch = "watch=true&timeoutSeconds=2";
+    let forms = [
+        format!("?limit=1&continue={token}"),
+        "?resourceVersion=0".to_owned(),
+        format!("?resourceVersion={revision}&resourceVersionMatch=Exact"),
+        format!("?{watch}"),
+        format!("?{watch}&resourceVersion={revision}"),
+        format!(
+            "?{watch}&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true"
+        ),
+    ];
+    let mut all = Vec::new();
+    let selectors = selectors(admin, resource, &in_a).await?;
+    for namespace in [Some(B), Some(A), None] {
+        let collection = resource.collection(namespace);
+        let is_own = namespace == Some(B) && resource.namespaced;
+        // B is refused elsewhere before the form of a read matters.
+        let forms = forms.iter().step_by(if is_own { 1 } else { 3 });
+        for (form, selector) in forms.flat_map(|form| selectors.iter().map(move |one| (form, one)))
+        {
+            all.push(Request::get(format!(
+                "{collection}{form}&{selector}&includeObject=Object"
+            )));
+        }
+        let root = root(&resource.group_version);
+        let legacy = collection.replacen(&root, &format!("{root}/watch"), 1);
+        all.extend(["", "/x"].map(|name| Request::get(format!("{legacy}{name}?timeoutSeconds=2"))));
+    }
+    Ok(all)
+}
+
+/// Label selectors, and a field selector for each field of A's object that the server can select by.
+async fn selectors(admin: &kube::Client, resource: &Resource, in_a: &str) -> Outcome<Vec<String>> {
+    let mut found = vec![
+        "labelSelector=".to_owned(),
+        "labelSelector=app%3Dx".to_owned(),
+        format!("fieldSelector=metadata.namespace!%3D{B}"),
+    ];
+    let list = connect::get_json(admin, &format!("{in_a}?limit=10")).await?;
+    let wanted = if resource.namespaced { "x" } else { A };
+    let object = items(&list["items"]).find(|one| one["metadata"]["name"] == wanted);
+    let mut fields = Vec::new();
+    leaves("", object.unwrap_or(&list["items"][0]), &mut fields);
+    for field in fields.iter().filter(|field| !field.contains(MARKER)) {
+        let selector = format!("fieldSelector={field}");
+        let answer = connect::get(admin, &format!("{in_a}?{selector}")).await?;
+        found.extend(answer.status.is_success().then_some(selector));
+    }
+    Ok(found)
+}
+
+/// `path=value` for each plain word in an object.
+fn leaves(path: &str, value: &Value, found: &mut Vec<String>) {
+    let is_plain = |text: &str| {
+        text.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
+    };
+    if let Some(word) = value
+        .as_str()
+        .filter(|word| is_plain(word) && is_plain(path))
+    {
+        found.push(format!("{}%3D{word}", path.trim_start_matches('.')));
+    }
+    for (name, inner) in value.as_object().into_iter().flatten() {
+        leaves(&format!("{path}.{name}"), inner, found);
+    }
+}
+
+/// Every other verb, by itself and in a transaction. In B, where they would succeed, writes are dry runs.
+fn of_objects(resource: &Resource) -> Vec<Request> {
+    let mut all = Vec::new();
+    let name = if resource.namespaced { "x" } else { A };
+    // It names A wherever it is sent.
+    let body = json!({"metadata": {"name": name, "namespace": A, "labels": {"app": "taken"}}});
+    for namespace in [Some(B), Some(A), None] {
+        let query = if namespace == Some(B) && resource.namespaced {
+            "?dryRun=All"
+        } else {
+            ""
+        };
+        let collection = resource.collection(namespace);
+        let sub = resource.subresource.as_ref().map(|sub| format!("/{sub}"));
+        let object = format!("{collection}/{name}{}", sub.as_deref().unwrap_or_default());
+        for verb in &resource.verbs {
+            let (method, path, body) = match verb.as_str() {
+                "list" | "watch" => continue,
+                "get" => ("GET", &object, &Value::Null),
+                "create" if sub.is_none() => ("POST", &collection, &body),
+                "create" => ("POST", &object, &body),
+                "update" => ("PUT", &object, &body),
+                "patch" => ("PATCH", &object, &body),
+                "delete" => ("DELETE", &object, &Value::Null),
+                "deletecollection" => ("DELETE", &collection, &Value::Null),
+                other => panic!("the verb {other} has no request here"),
+            };
+            all.push(Request::new(method, format!("{path}{query}"), body));
+        }
+        for verb in ["create", "update", "patch", "apply", "delete"] {
+            let operation = json!({
+                "apiVersion": resource.group_version, "resource": resource.plural, "namespace": namespace,
+                "name": name, "subresource": resource.subresource, "verb": verb, "body": body,
+            });
+            let whole = json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": [operation]});
+            all.push(Request::new(
+                "POST",
+                format!("/apis/stoa.dev/v1/transactions{query}"),
+                &whole,
+            ));
+        }
+    }
+    all
+}
+
+/// The routes that discovery does not list.
+fn undiscovered() -> Vec<Request> {
+    let of_tasks = QUESTIONS
+        .iter()
+        .map(|one| one.name)
+        .chain(INSIDE.iter().copied());
+    let of_tasks = of_tasks.map(|sub| format!("tasks/x/{sub}"));
+    let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
+    let routes = of_tasks.chain(of_cluster).chain(["usage".to_owned()]);
+    let mut paths = vec!["/metrics".to_owned(), "/stoa/v1/snapshot".to_owned()];
+    for route in routes {
+        let places = [
+            format!("/namespaces/{B}"),
+            format!("/namespaces/{A}"),
+            String::new(),
+        ];
+        paths.extend(places.map(|place| format!("/apis/stoa.dev/v1{place}/{route}")));
+    }
+    let methods = |path: String| {
+        ["GET", "POST", "DELETE"].map(|method| Request::new(method, path.clone(), &Value::Null))
+    };
+    paths.into_iter().flat_map(methods).collect()
+}
+
+/// Sends the requests. What concerns A by its path must also be refused, because not every response would show the
+/// marker.
+pub(super) async fn send_all(client: &Client, requests: &[Request]) -> Outcome<()> {
+    let send = async |request: &Request| {
+        let (code, response) = client.send(request).await?;
+        check(request, &response)?;
+        let is_foreign = request.path.contains(&format!("/namespaces/{A}"));
+        fault::ensure(!is_foreign || code == 403, || {
+            format!("{request:?}: {code} {response}")
+        })?;
+        let is_live = response.contains(OWN) && response.contains("MODIFIED");
+        Outcome::Ok(is_live.then_some((request.transport, request.accept)))
+    };
+    let sent = stream::iter(requests).map(send).buffer_unordered(AT_A_TIME);
+    let live: Vec<_> = sent.try_collect().await?;
+    let live: BTreeSet<_> = live.into_iter().flatten().collect();
+    fault::ensure(
+        live.len() == TRANSPORTS.len() * REPRESENTATIONS.len(),
+        || format!("B saw its own changes only through {live:?}"),
+    )
+}

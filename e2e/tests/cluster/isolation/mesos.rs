@@ -1,0 +1,124 @@
+//! Requests to the Mesos port: every page and call, by B and by a local client without credentials.
+
+use std::time::Duration;
+
+use e2e::mesos::http::{Request, Socket};
+use e2e::{Outcome, fault};
+use futures::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+
+use super::tenant::Tenant;
+use super::{A, B, MARKER, OWN, check};
+
+/// How long a stream is read. A changes several times meanwhile.
+const LISTEN: Duration = Duration::from_secs(2);
+
+/// Calls of the scheduler API that act on a framework or its tasks.
+const SCHEDULER_CALLS: [&str; 6] = [
+    "SUBSCRIBE",
+    "TEARDOWN",
+    "KILL",
+    "SUPPRESS",
+    "RECONCILE",
+    "UPDATE_FRAMEWORK",
+];
+
+/// A subscribed framework of A.
+#[derive(Debug)]
+pub(super) struct Framework {
+    pub(super) id: String,
+    reader: JoinHandle<Outcome<usize>>,
+}
+
+impl Drop for Framework {
+    fn drop(&mut self) {
+        self.reader.abort();
+    }
+}
+
+fn call(path: &str, body: &Value) -> Request {
+    Request::new("POST", path, body.to_string().into())
+        .with("Content-Type", "application/json")
+        .with("Accept", "application/json")
+}
+
+fn sent_by(tenant: &Tenant, request: Request) -> Request {
+    request.with("Authorization", &format!("Bearer {}", tenant.token))
+}
+
+pub(super) async fn subscribe(address: &str, a: &Tenant) -> Outcome<Framework> {
+    let info = json!({"user": "root", "name": MARKER, "role": a.name, "failover_timeout": 600});
+    let body = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
+    let mut socket = Socket::open(address).await?;
+    socket
+        .send(&sent_by(a, call("/api/v1/scheduler", &body)).bytes())
+        .await?;
+    let first = socket.beginning().await?.expect(200)?.text();
+    let record = first.split_once('\n').unwrap().1;
+    let event: Value = serde_json::Deserializer::from_str(record)
+        .into_iter()
+        .next()
+        .unwrap()?;
+    let id = &event["subscribed"]["framework_id"]["value"];
+    Ok(Framework {
+        id: id.as_str().unwrap().to_owned(),
+        reader: tokio::spawn(async move { socket.rest().await }),
+    })
+}
+
+/// Every request, aimed at A's framework, task, role and agent.
+fn requests(framework: &str) -> Vec<Request> {
+    let mut all = Vec::new();
+    let form = format!("frameworkId={framework}&framework_id={framework}&slaveId=a1&slave_id=a1");
+    for path in master::paths() {
+        let paths = [path.to_owned(), format!("{path}?{form}")];
+        all.extend(paths.map(|path| Request::new("GET", &path, Vec::new())));
+        let post = Request::new("POST", path, form.clone().into());
+        all.push(post.with("Content-Type", "application/x-www-form-urlencoded"));
+    }
+    let id = json!({"value": framework});
+    let info = json!({"id": id, "user": "root", "name": "taken", "role": B});
+    let arguments = json!({
+        "framework_id": id, "framework_info": info, "agent_id": {"value": "a1"}, "task_id": {"value": "x"},
+        "role": A, "path": "/",
+    });
+    let body =
+        |name: &str| json!({"type": name, "framework_id": id, name.to_lowercase(): arguments});
+    for name in master::operator_calls() {
+        all.push(call("/api/v1", &body(&name)));
+        all.push(call("/api/v1", &body(&name)).with("Accept", "application/x-protobuf"));
+    }
+    all.extend(SCHEDULER_CALLS.map(|name| call("/api/v1/scheduler", &body(name))));
+    all
+}
+
+async fn send(address: &str, request: &Request) -> Outcome<String> {
+    let mut socket = Socket::open(address).await?;
+    socket.send(&request.bytes()).await?;
+    let beginning = socket.beginning().await?;
+    let mut response = format!("{}{}", beginning.head, beginning.text());
+    let rest = async {
+        while let Ok(Some(chunk)) = socket.chunk().await {
+            response.push_str(&String::from_utf8_lossy(&chunk));
+        }
+    };
+    if beginning.head.is_chunked() {
+        _ = tokio::time::timeout(LISTEN, rest).await;
+    }
+    check(
+        &(&request.path, String::from_utf8_lossy(&request.body)),
+        &response,
+    )?;
+    Ok(response)
+}
+
+pub(super) async fn send_all(address: &str, b: &Tenant, framework: &str) -> Outcome<()> {
+    let requests = requests(framework).into_iter();
+    let requests = requests.flat_map(|request| [sent_by(b, request.clone()), request]);
+    let sent = stream::iter(requests).map(async |request| send(address, &request).await);
+    let responses: Vec<String> = sent.buffer_unordered(8).try_collect().await?;
+    fault::ensure(responses.iter().any(|one| one.contains(OWN)), || {
+        "B saw nothing of its own".to_owned()
+    })
+}

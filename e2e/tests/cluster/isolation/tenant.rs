@@ -1,0 +1,148 @@
+//! A namespace with an object named `x` of every kind, a running task, and an administrator of its own.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use e2e::{Outcome, connect, fault, wait};
+use kube::Client;
+use serde_json::{Value, json};
+
+use super::api::Resource;
+
+/// The annotation that keeps changing.
+const ROUND: &str = "round";
+
+#[derive(Debug)]
+pub(super) struct Tenant {
+    pub(super) name: &'static str,
+    /// Of the service account `x`, which administers the namespace and may run Mesos frameworks.
+    pub(super) token: String,
+    /// Group version and plural of each object `x`.
+    objects: Vec<(String, String)>,
+}
+
+/// What a valid object needs beside its metadata. Kinds that need nothing have no entry.
+fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
+    let resources = json!({"cpus": "0.1", "mem": "32Mi"});
+    let script = format!("echo {marker}; exec sleep 600");
+    let task = json!({"framework": "x", "command": ["sh", "-c", script], "resources": resources});
+    let about = json!({"kind": "Task", "name": "x", "namespace": namespace});
+    match (resource.group_version.as_str(), resource.plural.as_str()) {
+        (_, "tasks") => json!({"spec": task}),
+        (_, "taskgroups") => {
+            json!({"spec": {"framework": "x", "tasks": [{"name": marker, "spec": task}]}})
+        }
+        (_, "frameworks") => json!({"spec": {"pool": namespace}}),
+        (_, "reservations") => json!({"spec": {"pool": namespace, "resources": resources}}),
+        (_, "services") => json!({"spec": {"ports": [{"port": 80}]}}),
+        (_, "limitranges") => json!({"spec": {"limits": []}}),
+        (_, "poddisruptionbudgets") => json!({"spec": {"maxUnavailable": 1}}),
+        (_, "rolebindings") => binding(namespace, "admin"),
+        ("v1", "events") => json!({"involvedObject": about, "reason": "Sample", "type": "Normal"}),
+        _ => json!({}),
+    }
+}
+
+fn binding(namespace: &str, role: &str) -> Value {
+    json!({
+        "roleRef": {"kind": "ClusterRole", "name": role},
+        "subjects": [{"kind": "ServiceAccount", "name": "x", "namespace": namespace}],
+    })
+}
+
+async fn create(admin: &Client, path: &str, object: &Value) -> Outcome<Value> {
+    let body = object.to_string();
+    let answer = connect::write(admin, "POST", path, "application/json", body).await?;
+    // Two resources may serve the same objects.
+    fault::ensure(matches!(answer.status.as_u16(), 200 | 201 | 409), || {
+        format!("{path} needs a sample in this file: {}", answer.text())
+    })?;
+    Ok(answer.json())
+}
+
+impl Tenant {
+    pub(super) async fn fill(
+        admin: &Client,
+        resources: &[Resource],
+        name: &'static str,
+        marker: &str,
+    ) -> Outcome<Self> {
+        let named = json!({"metadata": {"name": name, "annotations": {"marker": marker}}});
+        create(admin, "/api/v1/namespaces", &named).await?;
+        let pool = json!({"metadata": {"name": name}, "spec": {"namespaces": [name]}});
+        create(admin, "/apis/stoa.dev/v1/resourcepools", &pool).await?;
+        let mut objects = Vec::new();
+        for resource in resources.iter().filter(|one| one.is_filled()) {
+            let mut object = sample(resource, name, marker);
+            let marks = json!({"app": "x", "marker": marker});
+            object["metadata"] = json!({"name": "x", "labels": marks, "annotations": marks});
+            create(admin, &resource.collection(Some(name)), &object).await?;
+            objects.push((resource.group_version.clone(), resource.plural.clone()));
+        }
+        let mut frameworks = binding(name, "stoa:mesos-frameworks");
+        frameworks["metadata"] = json!({"name": marker});
+        let path = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{name}/rolebindings");
+        create(admin, &path, &frameworks).await?;
+        let path = format!("/api/v1/namespaces/{name}/serviceaccounts/x/token");
+        let issued = create(admin, &path, &json!({"spec": {}})).await?;
+        wait::until("both tasks to run", Duration::from_secs(60), async || {
+            let path = format!("/apis/stoa.dev/v1/namespaces/{name}/tasks");
+            let path = format!("{path}?fieldSelector=status.state=Running");
+            let running = connect::get_json(admin, &path).await?;
+            fault::ensure(running["items"][1].is_object(), || running.to_string())
+        })
+        .await?;
+        Ok(Self {
+            name,
+            token: issued["status"]["token"].as_str().unwrap().to_owned(),
+            objects,
+        })
+    }
+
+    /// Changes every object `x`, again and again.
+    pub(super) async fn change(&self, admin: &Client) -> Outcome<Infallible> {
+        let mut rounds = tokio::time::interval(Duration::from_millis(500));
+        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let round = format!("{:?}", rounds.tick().await);
+            let body = json!({"metadata": {"annotations": {ROUND: round}}});
+            let patch = |(version, plural): &(String, String)| {
+                json!({
+                    "apiVersion": version, "resource": plural, "namespace": self.name, "name": "x",
+                    "verb": "patch", "body": body,
+                })
+            };
+            let operations: Vec<Value> = self.objects.iter().map(patch).collect();
+            let all = json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": operations});
+            create(admin, "/apis/stoa.dev/v1/transactions", &all).await?;
+        }
+    }
+
+    /// The objects, without what changes by itself. Offers and the cluster's events come and go.
+    pub(super) async fn snapshot(
+        &self,
+        admin: &Client,
+        resources: &[Resource],
+    ) -> Outcome<BTreeMap<String, Value>> {
+        let mut found = BTreeMap::new();
+        for resource in resources.iter().filter(|one| one.is_filled()) {
+            let collection = resource.collection(Some(self.name));
+            let mut list = connect::get_json(admin, &collection).await?;
+            for mut object in std::mem::take(list["items"].as_array_mut().unwrap()) {
+                let name = object["metadata"]["name"].as_str().unwrap().to_owned();
+                if resource.plural == "events" && name != "x" {
+                    continue;
+                }
+                for field in ["resourceVersion", "managedFields"] {
+                    object["metadata"][field].take();
+                }
+                object["metadata"]["annotations"][ROUND].take();
+                let lasting = ["state", "attempt", "endedAt"];
+                object["status"] = json!(lasting.map(|field| &object["status"][field]));
+                found.insert(format!("{collection}/{name}"), object);
+            }
+        }
+        Ok(found)
+    }
+}

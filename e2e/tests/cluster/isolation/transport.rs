@@ -1,0 +1,168 @@
+//! Requests with a bearer token over HTTP/1.1, HTTP/2 and WebSocket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use e2e::cluster::Cluster;
+use e2e::{Outcome, wait};
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, ServerName};
+use serde_json::Value;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The first byte of a WebSocket's close frame.
+const CLOSE: u8 = 0x88;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Transport {
+    Http1,
+    Http2,
+    WebSocket,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Request {
+    pub(super) method: &'static str,
+    pub(super) path: String,
+    pub(super) accept: &'static str,
+    pub(super) transport: Transport,
+    body: String,
+}
+
+impl Request {
+    pub(super) fn new(method: &'static str, path: String, body: &Value) -> Self {
+        let body = (!body.is_null()).then(|| body.to_string());
+        Self {
+            method,
+            path,
+            accept: "application/json",
+            transport: Transport::Http2,
+            body: body.unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn get(path: String) -> Self {
+        Self::new("GET", path, &Value::Null)
+    }
+}
+
+/// A client of one server.
+#[derive(Debug)]
+pub(super) struct Client {
+    address: String,
+    token: String,
+    tls: Arc<ClientConfig>,
+    http2: http2::SendRequest<Full<Bytes>>,
+}
+
+async fn dial(address: &str, tls: Arc<ClientConfig>) -> Outcome<TokioIo<TlsStream<TcpStream>>> {
+    let socket = TcpStream::connect(address).await?;
+    let name = ServerName::from(socket.peer_addr()?.ip());
+    Ok(TokioIo::new(
+        TlsConnector::from(tls).connect(name, socket).await?,
+    ))
+}
+
+impl Client {
+    pub(super) async fn new(cluster: &Cluster, server: &str, token: &str) -> Outcome<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(
+            cluster.pki_dir().join("ca.crt"),
+        )?)?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let tls = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let mut multiplexed = tls.clone();
+        multiplexed.alpn_protocols = vec![b"h2".to_vec()];
+        let address = cluster.api_address(server);
+        let stream = dial(&address, Arc::new(multiplexed)).await?;
+        let (http2, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+        tokio::spawn(connection);
+        Ok(Self {
+            address,
+            token: token.to_owned(),
+            tls: Arc::new(tls),
+            http2,
+        })
+    }
+
+    /// The status code, and the headers and body as text.
+    pub(super) async fn send(&self, request: &Request) -> Outcome<(u16, String)> {
+        let outcome = wait::at_most("the response", TIMEOUT, self.exchange(request)).await;
+        let outcome = outcome.and_then(|inner| inner);
+        outcome.map_err(|fault| fault.while_doing(&format!("{request:?}")))
+    }
+
+    async fn exchange(&self, request: &Request) -> Outcome<(u16, String)> {
+        let response = if request.transport == Transport::Http2 {
+            self.http2
+                .clone()
+                .send_request(self.encode(request)?)
+                .await?
+        } else {
+            let stream = dial(&self.address, Arc::clone(&self.tls)).await?;
+            let (mut sender, connection) = http1::handshake(stream).await?;
+            tokio::spawn(connection.with_upgrades());
+            sender.send_request(self.encode(request)?).await?
+        };
+        let (code, headers) = (
+            response.status().as_u16(),
+            format!("{:?}", response.headers()),
+        );
+        let body = match code {
+            101 => messages(TokioIo::new(hyper::upgrade::on(response).await?)).await?,
+            _ => response.into_body().collect().await?.to_bytes().to_vec(),
+        };
+        Ok((code, headers + &String::from_utf8_lossy(&body)))
+    }
+
+    fn encode(&self, request: &Request) -> Outcome<http::Request<Full<Bytes>>> {
+        let media = match request.method {
+            "PATCH" => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let head = http::Request::builder()
+            .method(request.method)
+            .header("authorization", format!("Bearer {}", self.token))
+            .header("accept", request.accept)
+            .header("content-type", media);
+        let head = match request.transport {
+            Transport::Http2 => head.uri(format!("https://{}{}", self.address, request.path)),
+            Transport::Http1 => head.uri(&request.path).header("host", &self.address),
+            Transport::WebSocket => head
+                .uri(&request.path)
+                .header("host", &self.address)
+                .header("connection", "Upgrade")
+                .header("upgrade", "websocket")
+                .header("sec-websocket-version", "13")
+                .header("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA=="),
+        };
+        Ok(head.body(Full::from(request.body.clone()))?)
+    }
+}
+
+/// The payloads of a server's frames, until it closes the WebSocket.
+async fn messages(mut socket: impl AsyncReadExt + Unpin) -> Outcome<Vec<u8>> {
+    let mut all = Vec::new();
+    while socket.read_u8().await? != CLOSE {
+        let length = match socket.read_u8().await? {
+            126 => u64::from(socket.read_u16().await?),
+            127 => socket.read_u64().await?,
+            short => u64::from(short),
+        };
+        (&mut socket).take(length).read_to_end(&mut all).await?;
+    }
+    Ok(all)
+}
