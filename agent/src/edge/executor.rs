@@ -7,6 +7,8 @@ mod api;
 mod files;
 mod journal;
 mod pages;
+mod peers;
+mod scope;
 mod streams;
 
 use std::collections::BTreeMap;

@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod closed;
+pub(crate) mod dial;
 pub(crate) mod exec;
 pub(crate) mod fork;
 pub(crate) mod inotify;

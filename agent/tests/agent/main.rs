@@ -14,6 +14,7 @@ mod executor;
 mod fetch;
 mod groups;
 mod isolate;
+mod loopback;
 mod machine;
 mod namespace_user;
 mod network;
@@ -86,6 +87,12 @@ fn trials() -> Vec<Trial> {
             an_executor_that_is_stopped_shuts_down_and_its_tasks_end
             nobody_else_speaks_for_an_executor
             bad_calls_have_the_answers_of_mesos
+        }
+        loopback {
+            a_process_of_a_task_is_not_the_hosts
+            what_the_agent_sends_for_a_task_is_not_the_hosts
+            a_task_reads_its_own_sandbox_and_nothing_else
+            ids_do_not_make_a_task_an_executor
         }
         disk {
             output_is_kept_within_its_bound_and_reads_as_one

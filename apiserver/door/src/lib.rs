@@ -6,7 +6,7 @@
 //!
 //! Every client costs only itself. Requests, connections and unread bytes have limits, and a client that stops in the
 //! middle of something is cut. What a request means, and who may send it, is decided elsewhere. For that, [`owner`]
-//! tells which user and which process hold the other end of a loopback connection.
+//! tells which user and which process hold the other end of a loopback connection, and whether that is a task.
 //!
 //! Start reading at `edge/serve.rs`. The tests in `tests` talk to real sockets, byte by byte.
 #![cfg_attr(

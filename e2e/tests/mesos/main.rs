@@ -24,7 +24,7 @@ fn main() -> ExitCode {
 
 /// All tests.
 fn trials() -> Vec<Trial> {
-    let own: [(&str, fn()); 11] = [
+    let own: [(&str, fn()); 12] = [
         ("life::in_json", life::in_json),
         ("life::in_protobuf", life::in_protobuf),
         ("life::of_a_group", life::of_a_group),
@@ -40,6 +40,10 @@ fn trials() -> Vec<Trial> {
         ("failover::forgets_nothing", failover::forgets_nothing),
         ("table::of_schedulers", table::of_schedulers),
         ("table::of_launches", table::of_launches),
+        (
+            "strangers::a_task_is_no_local_client",
+            strangers::a_task_is_no_local_client,
+        ),
         ("strangers::harm_nobody", strangers::harm_nobody),
         (
             "others::the_benchmark_measures",

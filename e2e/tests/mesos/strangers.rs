@@ -64,6 +64,26 @@ pub(crate) fn harm_nobody() {
     });
 }
 
+/// The task runs as the same user as the framework, which needs no credentials.
+pub(crate) fn a_task_is_no_local_client() {
+    machine::alone(async || {
+        let (cluster, address) = small().await?;
+        let info = scheduler::framework("local", 600.0);
+        let mut framework = Scheduler::start(&address, Format::Json, info).await?;
+        let offer = framework.offer().await?;
+        let script = format!(
+            r#"bash -c 'exec 3<>/dev/tcp/{}; printf "GET /tasks HTTP/1.0\r\n\r\n" >&3; cat <&3' >response
+            grep -q ' 401 ' response && grep -q 'comes from a task' response"#,
+            address.replace(':', "/")
+        );
+        let task = scheduler::command("client", &offer, &script);
+        framework.launch(&offer, &[task]).await?;
+        framework.until("client", "TASK_FINISHED").await?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
 /// Bodies that are no calls, each in both encodings.
 fn bodies() -> Vec<Vec<u8>> {
     let good =

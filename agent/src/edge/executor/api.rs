@@ -1,6 +1,5 @@
 //! `POST /api/v1/executor`: who calls, and with what; in the order of Mesos's agent.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,14 +11,12 @@ use http::{HeaderValue, Method, StatusCode};
 use mesos::wire::{self, Format, Message};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn_blocking;
 use tracing::debug;
 
+use super::peers::Peers;
 use super::streams::{Stream, Streams};
 use super::{Asking, lock, pages};
 use crate::edge::files::home::Home;
-use crate::edge::kernel::procs;
-use crate::edge::process::{follow, kill};
 use crate::executor::{self, Call, Event, Hosts, Key, Refusal, Reply, Wish};
 use crate::task::{RunId, Surroundings};
 
@@ -28,14 +25,6 @@ const CALL_BYTES_MAX: usize = 8 << 20;
 
 /// An error that passes is answered after this pause: some clients ask again at once.
 const PASSING: Duration = Duration::from_secs(1);
-
-/// A process may connect before its supervisor has noted it: this often, and with this pause, it is looked for.
-const LOOKS: u32 = 10;
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
-
-/// Connections whose owner is remembered. All are forgotten when there are more: to find one again takes a
-/// millisecond.
-const KNOWN_MAX: usize = 4_096;
 
 /// Hears all requests.
 #[derive(Debug)]
@@ -47,14 +36,15 @@ pub(super) struct Desk {
     asking: mpsc::Sender<Asking>,
     events: mpsc::Sender<Event>,
     calls: AtomicU64,
-    /// The runs to which connections belong, by the number of the client's socket.
-    known: Mutex<BTreeMap<u64, RunId>>,
+    pub(super) peers: Peers,
 }
 
 /// How the endpoint serves.
 pub(super) fn options() -> Options {
     Options {
         body_max: CALL_BYTES_MAX,
+        // Executors are identified by their run, which is cheaper.
+        find_origins: false,
         ..Options::default()
     }
 }
@@ -87,13 +77,13 @@ impl Desk {
     ) -> Self {
         Self {
             core,
+            peers: Peers::new(Arc::clone(&home)),
             home,
             streams,
             around,
             asking,
             events,
             calls: AtomicU64::new(1),
-            known: Mutex::default(),
         }
     }
 
@@ -168,37 +158,11 @@ impl Desk {
             let own = found.find(|(_, run)| is_same(token, &self.around.secret(run)));
             return own.ok_or_else(wrong_token);
         }
-        let Some(owner) = asked.owner else {
-            return Err(text(StatusCode::FORBIDDEN, STRANGER));
-        };
-        let known = lock(&self.known).get(&owner.inode).cloned();
-        if let Some(own) = found.iter().find(|(_, run)| known.as_ref() == Some(run)) {
-            return Ok(own.clone());
-        }
-        let found = Arc::new(found);
-        for look in 0..LOOKS {
-            if look > 0 {
-                tokio::time::sleep(LOOK_PAUSE).await;
-            }
-            let (home, all, inode) = (self.home.clone(), Arc::clone(&found), owner.inode);
-            let looked = spawn_blocking(move || {
-                let mut all = all.iter();
-                all.find(|(_, run)| holds(&home, run, inode)).cloned()
-            });
-            if let Ok(Some(own)) = looked.await {
-                self.remember(inode, &own.1);
-                return Ok(own);
-            }
-        }
-        Err(text(StatusCode::FORBIDDEN, STRANGER))
-    }
-
-    fn remember(&self, inode: u64, run: &RunId) {
-        let mut known = lock(&self.known);
-        if known.len() >= KNOWN_MAX {
-            known.clear();
-        }
-        known.insert(inode, run.clone());
+        let likely = found.iter().map(|(_, run)| run.clone()).collect();
+        let sender = self.peers.run(asked, likely).await;
+        let mut found = found.into_iter();
+        let own = found.find(|(_, run)| sender.as_ref() == Some(run));
+        own.ok_or_else(|| text(StatusCode::FORBIDDEN, STRANGER))
     }
 }
 
@@ -272,20 +236,6 @@ fn bearer(header: &str) -> Option<&str> {
 fn is_same(one: &str, other: &str) -> bool {
     let pairs = one.bytes().zip(other.bytes());
     one.len() == other.len() && pairs.fold(0, |all, (a, b)| all | (a ^ b)) == 0
-}
-
-/// Whether a process of the run has this socket open.
-fn holds(home: &Home, run: &RunId, inode: u64) -> bool {
-    let dir = home.run(run);
-    let (Ok(spec), Ok(started)) = (follow::spec(&dir), dir.started()) else {
-        return false;
-    };
-    let lives = |pid, ticks| procs::is_alive(pid, ticks).unwrap_or(false);
-    let leader = started
-        .as_ref()
-        .filter(|started| lives(started.pid, started.ticks));
-    let mut members = kill::members(&spec, leader).into_iter();
-    members.any(|pid| door::owner::holds(pid, inode).unwrap_or(false))
 }
 
 #[cfg(test)]

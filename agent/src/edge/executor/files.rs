@@ -3,7 +3,7 @@
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,8 +16,8 @@ use serde_json::{Map, Value, json};
 use tokio::task::spawn_blocking;
 use tracing::debug;
 
-use super::api::Desk;
 use super::pages::page;
+use super::scope::Scope;
 
 /// Most bytes in one answer of `read`, as in Mesos: sixteen pages.
 const READ_MAX: u64 = 16 * 4_096;
@@ -26,7 +26,7 @@ const READ_MAX: u64 = 16 * 4_096;
 const PIECE: usize = 64 << 10;
 
 /// Answers `/files/PAGE`.
-pub(super) async fn answer(desk: &Desk, name: &str, asked: &Asked) -> Answer {
+pub(super) async fn answer(scope: Scope, name: &str, asked: &Asked) -> Answer {
     let query = Url {
         query: asked.query.clone().unwrap_or_default(),
         ..Url::default()
@@ -38,9 +38,8 @@ pub(super) async fn answer(desk: &Desk, name: &str, asked: &Asked) -> Answer {
             .map(|(_, value)| value)
     };
     let number = |name: &str| value(name).and_then(|text| text.parse::<i64>().ok());
-    let root = desk.home.sandboxes();
     if name == "debug" {
-        return blocking(move || attached(&root))
+        return blocking(move || attached(&scope))
             .await
             .map_or_else(|e| e, |value| page(&value));
     }
@@ -52,7 +51,7 @@ pub(super) async fn answer(desk: &Desk, name: &str, asked: &Asked) -> Answer {
     };
     match name {
         "browse" => {
-            let found = blocking(move || entries(&root, &path)).await;
+            let found = blocking(move || entries(&scope, &path)).await;
             let shown = |found: Vec<(String, Metadata)>| {
                 let entries = found.iter().map(|(path, facts)| entry(path, facts));
                 page(&entries.collect::<Vec<Value>>().into())
@@ -61,7 +60,7 @@ pub(super) async fn answer(desk: &Desk, name: &str, asked: &Asked) -> Answer {
         }
         "read" => {
             let (offset, length) = (number("offset"), number("length"));
-            let read = blocking(move || part(&root, &path, offset, length)).await;
+            let read = blocking(move || part(&scope, &path, offset, length)).await;
             read.map_or_else(
                 |refused| refused,
                 |part| {
@@ -71,12 +70,12 @@ pub(super) async fn answer(desk: &Desk, name: &str, asked: &Asked) -> Answer {
             )
         }
         "download" => {
-            let opened = blocking(move || {
-                let path = resolve(&root, &path)?;
-                Ok((open(&path)?, path))
-            });
+            let opened = blocking(move || Ok((open(&scope, &path)?, path)));
             let opened = opened.await;
-            opened.map_or_else(|refused| refused, |(file, path)| download(file, &path))
+            opened.map_or_else(
+                |refused| refused,
+                |(file, path)| download(file, Path::new(&path)),
+            )
         }
         other => text(
             StatusCode::NOT_FOUND,
@@ -86,10 +85,9 @@ pub(super) async fn answer(desk: &Desk, name: &str, asked: &Asked) -> Answer {
 }
 
 /// LIST_FILES.
-pub(super) async fn list(desk: &Desk, call: &Value) -> Result<Value, Answer> {
+pub(super) async fn list(scope: Scope, call: &Value) -> Result<Value, Answer> {
     let path = path_of(call, "/list_files/path")?;
-    let root = desk.home.sandboxes();
-    let found = blocking(move || entries(&root, &path)).await?;
+    let found = blocking(move || entries(&scope, &path)).await?;
     let infos = found.iter().map(|(path, facts)| {
         let seconds = facts.mtime();
         json!({
@@ -103,13 +101,12 @@ pub(super) async fn list(desk: &Desk, call: &Value) -> Result<Value, Answer> {
 }
 
 /// READ_FILE.
-pub(super) async fn read(desk: &Desk, call: &Value) -> Result<Value, Answer> {
+pub(super) async fn read(scope: Scope, call: &Value) -> Result<Value, Answer> {
     let path = path_of(call, "/read_file/path")?;
     let number = |path: &str| call.pointer(path).and_then(Value::as_i64);
     let offset = number("/read_file/offset").unwrap_or(0);
     let length = number("/read_file/length");
-    let root = desk.home.sandboxes();
-    let part = blocking(move || part(&root, &path, Some(offset), length)).await?;
+    let part = blocking(move || part(&scope, &path, Some(offset), length)).await?;
     let data = STANDARD.encode(&part.bytes);
     Ok(json!({"type": "READ_FILE", "read_file": {"size": part.size, "data": data}}))
 }
@@ -141,45 +138,32 @@ async fn blocking<T: Send + 'static>(
     })
 }
 
-/// The file that a path leads to. Links are followed, and none leads out of the sandboxes.
-fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
-    let found = fs::canonicalize(path)?;
-    if found.starts_with(fs::canonicalize(root)?) {
-        Ok(found)
-    } else {
-        let why = format!(
-            "{path} is in no sandbox; those are below {}",
-            root.display()
-        );
-        Err(io::Error::new(ErrorKind::PermissionDenied, why))
-    }
-}
-
 /// A plain file: to open anything else might wait for ever.
-fn open(path: &Path) -> io::Result<File> {
-    if fs::metadata(path)?.is_file() {
-        File::open(path)
+fn open(scope: &Scope, path: &str) -> io::Result<File> {
+    let pinned = scope.resolve(path)?;
+    if fs::metadata(pinned.path())?.is_file() {
+        File::open(pinned.path())
     } else {
-        let why = format!("{} is no plain file", path.display());
+        let why = format!("{path} is no plain file");
         Err(io::Error::new(ErrorKind::InvalidInput, why))
     }
 }
 
 /// The sandboxes, as tools find them: each under its own path.
-fn attached(root: &Path) -> io::Result<Value> {
+fn attached(scope: &Scope) -> io::Result<Value> {
     let mut all = Map::new();
-    for entry in fs::read_dir(root)? {
-        let path = entry?.path().display().to_string();
+    for sandbox in scope.sandboxes()? {
+        let path = sandbox.display().to_string();
         all.insert(path.clone(), path.into());
     }
     Ok(Value::Object(all))
 }
 
 /// What is in a folder, in order of the names. Files that vanish meanwhile are left out.
-fn entries(root: &Path, path: &str) -> io::Result<Vec<(String, Metadata)>> {
-    let folder = resolve(root, path)?;
+fn entries(scope: &Scope, path: &str) -> io::Result<Vec<(String, Metadata)>> {
+    let directory = scope.resolve(path)?;
     let mut found = Vec::new();
-    for entry in fs::read_dir(&folder)? {
+    for entry in fs::read_dir(directory.path())? {
         let entry = entry?;
         if let Ok(facts) = entry.metadata() {
             let shown = Path::new(path).join(entry.file_name());
@@ -230,8 +214,8 @@ struct Part {
 
 /// Reads from the offset on. Without one (or with -1) it only says how long the file is, which is how tools begin to
 /// follow it.
-fn part(root: &Path, path: &str, offset: Option<i64>, length: Option<i64>) -> io::Result<Part> {
-    let file = open(&resolve(root, path)?)?;
+fn part(scope: &Scope, path: &str, offset: Option<i64>, length: Option<i64>) -> io::Result<Part> {
+    let file = open(scope, path)?;
     let size = file.metadata()?.len();
     let Some(offset) = offset.and_then(|offset| u64::try_from(offset).ok()) else {
         let bytes = Vec::new();
@@ -318,6 +302,7 @@ mod tests {
         fs::write(&secret, "secret").unwrap();
         fs::write(boxes.join("u.0/stdout"), "hello").unwrap();
         symlink(&secret, boxes.join("u.0/link")).unwrap();
+        let scope = Scope::All(boxes.clone());
         let path = |name: &str| boxes.join(name).display().to_string();
         for (name, kind) in [
             ("u.0/link", ErrorKind::PermissionDenied),
@@ -325,16 +310,16 @@ mod tests {
             ("u.0/none", ErrorKind::NotFound),
             ("u.0", ErrorKind::InvalidInput),
         ] {
-            let refused = part(&boxes, &path(name), Some(0), None).err().unwrap();
+            let refused = part(&scope, &path(name), Some(0), None).err().unwrap();
             assert_eq!(refused.kind(), kind, "{name}");
         }
-        let read = part(&boxes, &path("u.0/stdout"), Some(1), Some(3)).unwrap();
+        let read = part(&scope, &path("u.0/stdout"), Some(1), Some(3)).unwrap();
         assert_eq!((&read.bytes[..], read.size), (&b"ell"[..], 5));
-        let end = part(&boxes, &path("u.0/stdout"), Some(-1), None).unwrap();
+        let end = part(&scope, &path("u.0/stdout"), Some(-1), None).unwrap();
         assert_eq!((end.bytes.len(), end.offset), (0, 5));
-        let past = part(&boxes, &path("u.0/stdout"), Some(99), None).unwrap();
+        let past = part(&scope, &path("u.0/stdout"), Some(99), None).unwrap();
         assert!(past.bytes.is_empty());
-        let names: Vec<String> = entries(&boxes, &path("u.0"))
+        let names: Vec<String> = entries(&scope, &path("u.0"))
             .unwrap()
             .into_iter()
             .map(|(name, _)| name)

@@ -7,16 +7,23 @@ use mesos::wire::{self, Format, Message};
 use serde_json::{Value, json};
 
 use super::api::{self, Desk};
-use super::{files, lock};
+use super::scope::Scope;
+use super::{files, lock, peers};
 use crate::executor::view;
+
+const NO_LOCAL_CLIENT: &str = "only processes of the user who runs this agent may use its pages, and not on behalf of \
+    a task; everybody else uses the cluster's API";
+
+const OWN_SANDBOX_ONLY: &str =
+    "a task may only read its own sandbox, under /files; for the rest use the cluster's API";
 
 /// Answers everything but the executor API. `path` is without a final slash.
 pub(super) async fn answer(desk: &Desk, path: &str, asked: &Asked) -> Answer {
-    if let Err(refused) = admit(asked) {
-        return refused;
-    }
+    let Some(scope) = scope(desk, asked).await else {
+        return text(StatusCode::FORBIDDEN, NO_LOCAL_CLIENT);
+    };
     if matches!(path, "/api/v1" | "/api/v1/operator") {
-        return operator(desk, asked)
+        return operator(desk, scope, asked)
             .await
             .unwrap_or_else(|refused| refused);
     }
@@ -24,9 +31,10 @@ pub(super) async fn answer(desk: &Desk, path: &str, asked: &Asked) -> Answer {
         return text(StatusCode::METHOD_NOT_ALLOWED, "this page is only read");
     }
     if let Some(page) = path.strip_prefix("/files/") {
-        return files::answer(desk, page.trim_end_matches(".json"), asked).await;
+        return files::answer(scope, page.trim_end_matches(".json"), asked).await;
     }
     match path {
+        _ if matches!(scope, Scope::Own(_)) => text(StatusCode::FORBIDDEN, OWN_SANDBOX_ONLY),
         "/state" | "/state.json" => {
             let (place, objects) = {
                 let core = lock(&desk.core);
@@ -46,16 +54,13 @@ pub(super) async fn answer(desk: &Desk, path: &str, asked: &Asked) -> Answer {
     }
 }
 
-/// Lets in the processes of the user who runs the agent, and of root.
-fn admit(asked: &Asked) -> Result<(), Answer> {
-    let own = rustix::process::geteuid().as_raw();
-    match &asked.owner {
-        Some(owner) if owner.uid == own || owner.uid == 0 => Ok(()),
-        Some(_) | None => Err(text(
-            StatusCode::FORBIDDEN,
-            "only processes of the user who runs this agent may ask it; everybody else asks the cluster's API",
-        )),
+/// What the client may read. None: nothing.
+async fn scope(desk: &Desk, asked: &Asked) -> Option<Scope> {
+    if peers::is_host_tool(asked).await {
+        return Some(Scope::All(desk.home.sandboxes()));
     }
+    let run = desk.peers.run(asked, Vec::new()).await?;
+    Some(Scope::Own(desk.home.sandbox(&run)))
 }
 
 /// A value as a page.
@@ -70,7 +75,7 @@ fn encoded(bytes: Vec<u8>, format: Format) -> Answer {
     answer
 }
 
-async fn operator(desk: &Desk, asked: &Asked) -> Result<Answer, Answer> {
+async fn operator(desk: &Desk, scope: Scope, asked: &Asked) -> Result<Answer, Answer> {
     let call = api::message(asked, Message::AgentCall)?;
     let Some(kind) = call.get("type").and_then(Value::as_str) else {
         let why = "Failed to validate agent::Call: Expecting 'type' to be present";
@@ -81,8 +86,11 @@ async fn operator(desk: &Desk, asked: &Asked) -> Result<Answer, Answer> {
         return Err(text(StatusCode::NOT_ACCEPTABLE, why));
     };
     let value = match kind {
-        "LIST_FILES" => Some(files::list(desk, &call).await?),
-        "READ_FILE" => Some(files::read(desk, &call).await?),
+        "LIST_FILES" => Some(files::list(scope, &call).await?),
+        "READ_FILE" => Some(files::read(scope, &call).await?),
+        _ if matches!(scope, Scope::Own(_)) => {
+            return Err(text(StatusCode::FORBIDDEN, OWN_SANDBOX_ONLY));
+        }
         kind => {
             let (place, objects) = {
                 let core = lock(&desk.core);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use client::chain;
 use client::edge::proxy;
 use client::proxy::Protocol;
-use http::header::{ACCEPT, AUTHORIZATION, IF_RANGE, RANGE, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, IF_RANGE, RANGE, USER_AGENT, VIA};
 use http::{Request, Response, Uri, request};
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
@@ -173,6 +173,8 @@ impl Web {
         request: request::Builder,
     ) -> Result<Response<Body>, Problem> {
         let agent = concat!("stoa/", env!("CARGO_PKG_VERSION"));
+        // The task chooses the address, which may be or redirect to a port that trusts local clients.
+        let request = request.header(VIA, door::owner::AGENT_VIA);
         let mut request = request.header(USER_AGENT, agent);
         if let Some(value) = address.authorization() {
             request = request.header(AUTHORIZATION, value);

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::exec::CHUNK;
 use super::{Listener, Scene};
-use crate::edge::kernel::procs;
+use crate::edge::kernel::{dial, procs};
 use crate::edge::life::namespace;
 
 /// How long a connection may take. It is one to the machine itself.
@@ -115,7 +115,7 @@ pub(super) async fn connect(scene: &Scene, port: u16) -> io::Result<TcpStream> {
         let (at, theirs) = (SocketAddr::new(host, port), theirs.clone());
         async move {
             if is_own {
-                return timeout(CONNECT, TcpStream::connect(at)).await?;
+                return timeout(CONNECT, dial::for_task(at)).await?;
             }
             namespace::connect(theirs, at, CONNECT).await
         }

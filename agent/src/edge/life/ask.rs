@@ -25,6 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{namespace, tls};
 use crate::edge::files::run::RunDir;
+use crate::edge::kernel::dial;
 use crate::life::check::{Ask, Check};
 use crate::life::grpc;
 use crate::task::pod::Attached;
@@ -51,7 +52,7 @@ impl Place {
     async fn connect(&self, port: u16, within: Duration) -> Result<TcpStream, String> {
         let address = SocketAddr::new(self.address, port);
         let connected = match &self.namespace {
-            None => TcpStream::connect(address).await,
+            None => dial::for_task(address).await,
             Some(namespace) => namespace::connect(namespace.clone(), address, within).await,
         };
         connected.map_err(|error| format!("cannot connect to {address}: {error}"))

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::hear::{self, Ears, Refused};
-use super::owner::{self, Owner};
+use super::owner::{self, Origin, Owner};
 use super::socket::{self, Socket, Wire};
 use crate::asked::{Answer, Asked, text};
 use crate::crowd::{Crowd, Place};
@@ -66,6 +66,9 @@ pub struct Options {
     pub connections_each: usize,
     /// How long a client may stop in the middle of a request or of an answer. It may be idle for ever.
     pub patience: Duration,
+    /// Determines [`Owner::origin`] of each loopback connection. A service that seldom needs it calls
+    /// [`Owner::find_origin`] itself.
+    pub find_origins: bool,
 }
 
 impl Default for Options {
@@ -78,6 +81,7 @@ impl Default for Options {
             // Half of all: hundreds of frameworks may run on one machine, or behind one address.
             connections_each: 4096,
             patience: Duration::from_secs(30),
+            find_origins: true,
         }
     }
 }
@@ -132,6 +136,7 @@ async fn accept(
 struct Door {
     tls: Option<TlsAcceptor>,
     ears: Ears,
+    find_origins: bool,
     patience: Duration,
     service: Arc<dyn Service>,
     goodbyes: Arc<Semaphore>,
@@ -159,6 +164,7 @@ impl Door {
         Self {
             tls,
             ears: Ears::new(options.body_max, options.bodies_max, options.patience),
+            find_origins: options.find_origins,
             patience: options.patience,
             service,
             goodbyes: Arc::new(Semaphore::new(GOODBYES)),
@@ -176,7 +182,7 @@ impl Door {
             return;
         };
         // At once: the kernel forgets who held the other end as soon as it is closed.
-        let owner = owner::look(peer, local).await;
+        let owner = owner::look(peer, local, self.find_origins).await;
         let Some(wire) = self.encrypt(tcp).await else {
             return;
         };
@@ -276,6 +282,12 @@ impl Door {
         if let Some(secret) = head.headers.get_mut(AUTHORIZATION) {
             secret.set_sensitive(true);
         }
+        let mut owner = visitor.owner;
+        if let Some(owner) = &mut owner
+            && owner::is_from_agent(&head.headers)
+        {
+            owner.origin = Origin::Agent;
+        }
         let asked = Asked {
             method: match head.method {
                 Method::HEAD => Method::GET,
@@ -288,7 +300,7 @@ impl Door {
             peer: visitor.peer,
             local: visitor.local,
             tls: visitor.tls,
-            owner: visitor.owner,
+            owner,
         };
         Arc::clone(&self.service).answer(asked).await
     }

@@ -100,7 +100,9 @@ async fn the_owner_of_a_loopback_connection_is_known() {
         assert_eq!(owner.uid, uid, "{to} at {at}");
         assert!(owner::holds(pid, owner.inode).unwrap());
         assert!(!owner::holds(pid, u64::MAX).unwrap());
-        assert_eq!(owner::of(asked.peer, asked.local).unwrap(), Some(owner));
+        assert_eq!(owner.origin, owner::Origin::Host);
+        let again = owner::of(asked.peer, asked.local).unwrap().unwrap();
+        assert_eq!((again.uid, again.inode), (owner.uid, owner.inode));
         drop(tcp);
         let gone = async {
             while owner::of(asked.peer, asked.local).unwrap().is_some() {

@@ -5,12 +5,15 @@
 //! to lead here (DNS rebinding).
 //!
 //! Neither is a proxy on this machine that serves others. Proxies say so in headers of their own.
+//!
+//! Nor is a task, whatever its uid, or an agent that connects on behalf of one.
 
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 
 use door::Asked;
+use door::owner::Origin;
 
 const ROOT: u32 = 0;
 
@@ -46,8 +49,21 @@ impl Local {
         let Some(owner) = asked.owner else {
             return Some("the kernel does not say whose program sends it");
         };
-        if owner.uid != ROOT && Some(owner.uid) != self.uid {
-            return Some("only programs of the user who runs the server need none");
+        let is_own_user = owner.uid == ROOT || Some(owner.uid) == self.uid;
+        match owner.origin {
+            Origin::Task => return Some("it comes from a task, and tasks always need credentials"),
+            Origin::Agent => {
+                return Some("an agent sends it for a task, and tasks always need credentials");
+            }
+            Origin::Host | Origin::Unknown if !is_own_user => {
+                return Some("only programs of the user who runs the server need none");
+            }
+            Origin::Unknown => {
+                return Some(
+                    "the server cannot see the process that sends it, which may be a task's",
+                );
+            }
+            Origin::Host => {}
         }
         if PASSED_ON
             .iter()
@@ -126,7 +142,10 @@ mod tests {
             peer: peer.parse().unwrap(),
             local: peer.parse().unwrap(),
             tls: false,
-            owner: uid.map(|uid| Owner { uid, inode: 1 }),
+            owner: uid.map(|uid| Owner {
+                origin: Origin::Host,
+                ..Owner::new(uid, 1)
+            }),
         }
     }
 
@@ -151,6 +170,20 @@ mod tests {
         ];
         for (peer, uid, may) in table {
             assert_eq!(passes(&asked(peer, uid, &[])), may, "{peer} {uid:?}");
+        }
+    }
+
+    #[test]
+    fn whatever_may_be_a_task_needs_credentials() {
+        for origin in [Origin::Task, Origin::Agent, Origin::Unknown] {
+            for uid in [ROOT, UID] {
+                let mut asked = asked("127.0.0.1:1", None, &[]);
+                asked.owner = Some(Owner {
+                    origin,
+                    ..Owner::new(uid, 1)
+                });
+                assert!(!passes(&asked), "{origin:?} {uid}");
+            }
         }
     }
 

@@ -12,7 +12,7 @@ use apiserver::{Options, Service};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use door::Asked;
-use door::owner::Owner;
+use door::owner::{Origin, Owner};
 use http::{HeaderValue, Method, Request, StatusCode};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ServiceAccount;
@@ -226,7 +226,10 @@ async fn tokens(desk: &Desk) {
 
 async fn programs(desk: &Desk) {
     let uid = std::fs::metadata("/proc/self").unwrap().uid();
-    let own = Some(Owner { uid, inode: 1 });
+    let own = Some(Owner {
+        origin: Origin::Host,
+        ..Owner::new(uid, 1)
+    });
     // Credentials that are nobody's do no harm here.
     for credentials in [
         None,

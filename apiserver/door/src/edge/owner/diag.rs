@@ -16,8 +16,15 @@ const QUESTION_BYTES: u32 = 56;
 const TCP: u8 = 6;
 
 /// Where the fields of an answer are, counted from its head.
+const STATE_AT: usize = 17;
 const UID_AT: usize = 80;
 const INODE_AT: usize = 84;
+const ATTRIBUTES_AT: usize = 88;
+
+const TCP_LISTEN: u8 = 10;
+
+/// Reported since Linux 5.8.
+const INET_DIAG_CGROUP_ID: u16 = 21;
 
 /// The socket that has `own` as its own address and `other` as that of its peer. None if there is none.
 pub(super) fn find(own: SocketAddr, other: SocketAddr) -> io::Result<Option<Owner>> {
@@ -83,7 +90,28 @@ fn read(answer: &[u8]) -> io::Result<Option<Owner>> {
     }
     let uid = word(answer, UID_AT).ok_or_else(short)?;
     let inode = word(answer, INODE_AT).ok_or_else(short)?.into();
-    Ok(Some(Owner { uid, inode }))
+    // Without such a connection, the kernel returns the socket that listens on the address.
+    if answer.get(STATE_AT) == Some(&TCP_LISTEN) {
+        return Ok(None);
+    }
+    let cgroup_id = answer.get(ATTRIBUTES_AT..).and_then(cgroup_id);
+    Ok(Some(Owner {
+        cgroup_id,
+        ..Owner::new(uid, inode)
+    }))
+}
+
+/// Each attribute has its length, its type and its value, and is padded to four bytes.
+fn cgroup_id(mut attributes: &[u8]) -> Option<u64> {
+    loop {
+        let (length, rest) = attributes.split_first_chunk()?;
+        let (kind, value) = rest.split_first_chunk()?;
+        if u16::from_ne_bytes(*kind) == INET_DIAG_CGROUP_ID {
+            return Some(u64::from_ne_bytes(*value.first_chunk()?));
+        }
+        let length = usize::from(u16::from_ne_bytes(*length)).max(4);
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
 }
 
 fn word(bytes: &[u8], at: usize) -> Option<u32> {
@@ -101,6 +129,15 @@ mod tests {
             let end = end.parse().unwrap();
             assert_eq!(question(end, end).len(), 72);
         }
+    }
+
+    #[test]
+    fn the_cgroup_id_is_found_among_the_attributes() {
+        let head = |length: u16, kind: u16| [length.to_ne_bytes(), kind.to_ne_bytes()].concat();
+        let other = [head(5, 8), vec![0; 4]].concat();
+        let id = [head(12, INET_DIAG_CGROUP_ID), 77_u64.to_ne_bytes().to_vec()].concat();
+        assert_eq!(cgroup_id(&other), None);
+        assert_eq!(cgroup_id(&[other, id].concat()), Some(77));
     }
 
     #[test]

@@ -41,7 +41,7 @@ fn search(table: &str, own: SocketAddr, other: SocketAddr) -> Option<Owner> {
         // The state, the queues, the timer and the retransmits come before, and the timeout between.
         let uid = fields.nth(4)?.parse().ok()?;
         let inode = fields.nth(1)?.parse().ok()?;
-        Some(Owner { uid, inode })
+        Some(Owner::new(uid, inode))
     })
 }
 

@@ -1,0 +1,203 @@
+//! Loopback is no credential for tasks: what their processes get from the executor port, and how a listener such as
+//! the Mesos port sees them.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::fd::AsFd;
+use std::sync::{Arc, Mutex};
+
+use door::owner::Origin;
+use door::{Answer, Asked};
+use futures::future::BoxFuture;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
+
+use super::machine::Machine;
+use super::wait;
+
+/// `send PORT 'METHOD PATH' [BODY]` prints the response on one line.
+const SEND: &str = r#"send() {
+  exec 3<>/dev/tcp/127.0.0.1/$1
+  printf '%s HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: %s\r\n\r\n%s' "$2" ${#3} "$3" >&3
+  tr -d '\r\n' <&3; echo
+}
+"#;
+
+/// Records the origin of each request by its path.
+#[derive(Default)]
+struct Origins(Mutex<Vec<(String, Option<Origin>)>>);
+
+impl door::Service for Origins {
+    fn answer(self: Arc<Self>, asked: Asked) -> BoxFuture<'static, Answer> {
+        let origin = asked.owner.map(|owner| owner.origin);
+        self.0.lock().unwrap().push((asked.path, origin));
+        Box::pin(async { door::text(http::StatusCode::OK, "ok") })
+    }
+}
+
+impl Origins {
+    fn serve(runtime: &Runtime) -> (Arc<Self>, u16) {
+        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"));
+        let listener = listener.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (origins, stop) = (Arc::new(Self::default()), CancellationToken::new());
+        let options = door::Options::default();
+        runtime.spawn(door::serve(listener, options, origins.clone(), stop));
+        (origins, port)
+    }
+
+    fn of(&self, path: &str) -> Option<Origin> {
+        wait::until(|| {
+            let seen = self.0.lock().unwrap();
+            let found = seen.iter().find(|(own, _)| own == path);
+            let found = found.map(|(_, origin)| *origin);
+            found.ok_or_else(|| format!("no request for {path}: {seen:?}"))
+        })
+    }
+}
+
+fn bash(script: &str) -> Value {
+    json!(["bash", "-c", format!("{SEND}{script}")])
+}
+
+fn get(mut stream: TcpStream, path: &str) -> String {
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+fn executor_port(machine: &Machine) -> u16 {
+    let port = fs::read_to_string(machine.data.path().join("executors/port"));
+    port.unwrap().parse().unwrap()
+}
+
+/// Runs a script as a task, and returns the lines of its output.
+fn output(machine: &Machine, name: &str, script: &str) -> Vec<String> {
+    let task = json!({"spec": {"command": bash(script)}});
+    machine.cluster.put(name, &task);
+    machine.until_state(name, "Finished");
+    let output = fs::read_to_string(machine.sandbox(name, 0).join("stdout"));
+    output.unwrap().lines().map(str::to_owned).collect()
+}
+
+/// An agent with cgroups, if the host allows them, and one whose cgroups cannot be created.
+fn with_and_without_cgroups() -> [Machine; 2] {
+    let mut without = Machine::new();
+    without.start_with(|options| options.cgroup_root = "x".repeat(5_000).into());
+    [Machine::started(), without]
+}
+
+pub(crate) fn a_process_of_a_task_is_not_the_hosts() {
+    for machine in with_and_without_cgroups() {
+        let runtime = Runtime::new().unwrap();
+        let (origins, port) = Origins::serve(&runtime);
+        let daemon = format!("{SEND}send {port} 'GET /daemon'");
+        let script = r#"(env -i setsid -f bash -c "$DAEMON" &); exec sleep 600"#;
+        let command = bash(&format!("send {port} 'GET /child'; {script}"));
+        let task = json!({"spec": {"command": command, "env": {"DAEMON": daemon}}});
+        machine.cluster.put("t", &task);
+        assert_eq!(origins.of("/child"), Some(Origin::Task));
+        assert_eq!(origins.of("/daemon"), Some(Origin::Task));
+        get(TcpStream::connect(("127.0.0.1", port)).unwrap(), "/tool");
+        assert_eq!(origins.of("/tool"), Some(Origin::Host));
+    }
+}
+
+pub(crate) fn what_the_agent_sends_for_a_task_is_not_the_hosts() {
+    let (machine, runtime) = (Machine::started(), Runtime::new().unwrap());
+    let (origins, port) = Origins::serve(&runtime);
+    let task = json!({"spec": {
+        "command": ["sleep", "600"],
+        "uris": [{"value": format!("http://127.0.0.1:{port}/fetch")}],
+        "readinessProbe": {"httpGet": {"port": port, "path": "/probe"}},
+    }});
+    machine.cluster.put("t", &task);
+    assert_eq!(origins.of("/fetch"), Some(Origin::Agent));
+    assert_eq!(origins.of("/probe"), Some(Origin::Agent));
+
+    let port = executor_port(&machine);
+    let uris = json!([{"value": format!("http://127.0.0.1:{port}/state")}]);
+    let task = json!({"spec": {"command": ["true"], "uris": uris}});
+    machine.cluster.put("u", &task);
+    let status = machine.until_state("u", "Failed");
+    let message = status["message"].as_str().unwrap();
+    assert!(message.contains("403"), "{message}");
+    let forwarded = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    // Without a change of owner, as an agent that is not root marks its sockets.
+    rustix::fs::fchmod(forwarded.as_fd(), rustix::fs::Mode::empty()).unwrap();
+    assert!(get(forwarded, "/state").contains(" 403 "));
+}
+
+pub(crate) fn a_task_reads_its_own_sandbox_and_nothing_else() {
+    for machine in with_and_without_cgroups() {
+        output(&machine, "other", "echo marker");
+        let (own, other) = (machine.sandbox("t", 0), machine.sandbox("other", 0));
+        let (own, other) = (own.display(), other.display());
+        let read = |path: &str| format!("'GET /files/read?offset=0&path={path}'");
+        let call = |call: Value| format!("'POST /api/v1' '{call}'");
+        let list = |path: String| call(json!({"type": "LIST_FILES", "list_files": {"path": path}}));
+        let requests = [
+            (read(&format!("{own}/data")), 200, "mine"),
+            (list(own.to_string()), 200, "data"),
+            ("'GET /files/debug'".to_owned(), 200, "uid-t.0"),
+            (read(&format!("{other}/stdout")), 403, "outside"),
+            (read(&format!("{other}/missing")), 403, "outside"),
+            (read(&format!("{own}/link")), 403, "outside"),
+            (read(&format!("{own}/../uid-other.0/stdout")), 403, ""),
+            (format!("'GET /files/download?path={own}/link'"), 403, ""),
+            (format!("'GET /files/browse?path={own}/..'"), 403, ""),
+            (list(other.to_string()), 403, "outside"),
+            ("'GET /state'".to_owned(), 403, "own sandbox"),
+            (call(json!({"type": "GET_STATE"})), 403, "own sandbox"),
+        ];
+        let port = executor_port(&machine);
+        let sends = requests.iter().map(|one| format!("send {port} {}", one.0));
+        let sends = sends.collect::<Vec<_>>().join("\n");
+        let script = format!("echo mine >data; ln -s {other}/stdout link\n{sends}");
+        let responses = output(&machine, "t", &script);
+        assert_eq!(responses.len(), requests.len(), "{responses:?}");
+        for ((request, code, text), response) in requests.iter().zip(&responses) {
+            let is_right = response.contains(&format!(" {code} ")) && response.contains(text);
+            assert!(is_right, "{request}: {response}");
+            assert!(!response.contains("marker"), "{request}: {response}");
+        }
+        assert!(!responses[2].contains("uid-other"), "{}", responses[2]);
+    }
+}
+
+pub(crate) fn ids_do_not_make_a_task_an_executor() {
+    for machine in with_and_without_cgroups() {
+        let message = json!({
+            "type": "MESSAGE", "message": {"data": "aGVsbG8="}, "framework_id": {"value": "f"},
+            "executor_id": {"value": "E"},
+        });
+        let port = executor_port(&machine);
+        let send = format!("send {port} 'POST /api/v1/executor' '{message}'");
+        let info = json!({"executor_id": {"value": "E"}, "framework_id": {"value": "f"}});
+        // An executor need not be the agent's user.
+        let user = match rustix::process::geteuid().is_root() {
+            true => "setpriv --reuid 54321",
+            false => "",
+        };
+        let script = format!(r#"{user} bash -c "$SCRIPT"; exec sleep 600"#);
+        let spec = json!({
+            "command": bash(&script), "env": {"SCRIPT": format!("{SEND}{send}")}, "mesos": {"executor": info},
+        });
+        machine.cluster.put("host", &json!({"spec": spec}));
+        let own = wait::until(|| {
+            let output = fs::read_to_string(machine.sandbox("host", 0).join("stdout"));
+            let output = output.ok().filter(|output| output.ends_with('\n'));
+            output.ok_or_else(|| "the executor has no response".to_owned())
+        });
+        // Only a caller that was admitted gets this far.
+        assert!(own.contains("Executor is not subscribed"), "{own}");
+        let script = format!(
+            "export -f send; STOA_TASK_UID=uid-host STOA_ATTEMPT=0 bash -s <<'END'\n{send}\nEND"
+        );
+        let response = output(&machine, "t", &script).concat();
+        assert!(response.contains("only the executor's own"), "{response}");
+    }
+}
