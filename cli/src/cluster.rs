@@ -302,6 +302,8 @@ fn explain_denial(denial: &Denial) -> Failure {
         409 if denial.message.starts_with("Apply failed with ") => failure.hint(
             "leave those fields out, set them as they are, or take them with --force-conflicts",
         ),
+        // The message says what to do.
+        409 if denial.message.contains("`stoa auth rotate-ca") => failure,
         409 if denial.reason == "Conflict" => failure.hint("the object changed meanwhile; read it again and repeat"),
         503 => failure.hint("the servers have no leader for the moment; try again, or look at `stoa member list`"),
         _ => failure,

@@ -113,6 +113,13 @@ impl Cluster {
         cluster
     }
 
+    /// The same objects behind a new CA and a new address.
+    pub(crate) async fn with_new_ca(&self) -> Arc<Self> {
+        let next = Self::start().await;
+        *next.store.lock().unwrap() = std::mem::take(&mut self.store.lock().unwrap());
+        next
+    }
+
     /// Another server of this cluster.
     pub(crate) async fn grow(self: &Arc<Self>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -328,6 +335,7 @@ async fn serve(listener: TcpListener, cluster: Arc<Cluster>, door: Arc<Door>) {
 
 fn router(cluster: Arc<Cluster>) -> Router {
     Router::new()
+        .route("/version", get(async || "{}"))
         .route("/apis/stoa.dev/v1/join", post(join))
         .route("/apis/stoa.dev/v1/tasks", get(tasks))
         .route("/apis/stoa.dev/v1/transactions", post(transaction))
@@ -373,7 +381,8 @@ async fn join(State(cluster): State<Arc<Cluster>>, headers: HeaderMap, body: Byt
     csr.params = names("stoa:agent:a1", "stoa:agents");
     csr.params.not_after = rcgen::date_time_ymd(cluster.last_year.load(Ordering::SeqCst), 1, 1);
     let certificate = csr.signed_by(&cluster.issuer).unwrap();
-    axum::Json(json!({"certificate": certificate.pem(), "ca": cluster.ca_pem})).into_response()
+    let chain = certificate.pem() + &cluster.ca_pem;
+    axum::Json(json!({"certificate": chain, "ca": cluster.ca_pem})).into_response()
 }
 
 #[derive(Deserialize)]

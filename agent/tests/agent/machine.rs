@@ -139,6 +139,11 @@ impl Machine {
         })
     }
 
+    /// As `stoa auth rotate-ca --finish --force`.
+    pub(crate) fn replace_ca(&mut self) {
+        self.cluster = self.servers.block_on(self.cluster.with_new_ca());
+    }
+
     /// One more server in the cluster.
     pub(crate) fn add_server(&self) {
         self.servers.block_on(self.cluster.grow());

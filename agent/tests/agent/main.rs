@@ -76,6 +76,7 @@ fn trials() -> Vec<Trial> {
             an_agent_leaves_a_server_that_has_lost_the_others
             an_agent_whose_object_was_deleted_registers_again
             a_certificate_is_renewed_and_used_without_a_restart
+            a_locked_out_agent_rejoins_with_a_fresh_token_and_keeps_its_tasks
         }
         fetch {
             a_task_has_its_files_before_its_command_starts

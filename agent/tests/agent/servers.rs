@@ -69,3 +69,31 @@ pub(crate) fn a_certificate_is_renewed_and_used_without_a_restart() {
     });
     assert_eq!(machine.cluster.tokens(), 1, "a token is for the first time");
 }
+
+pub(crate) fn a_locked_out_agent_rejoins_with_a_fresh_token_and_keeps_its_tasks() {
+    let mut machine = Machine::started();
+    let script = "echo started >> starts; until [ -e stop ]; do sleep 0.05; done";
+    let run = json!({"spec": {"command": ["sh", "-c", script]}});
+    machine.cluster.put("t", &run);
+    machine.until_state("t", "Running");
+    let key_path = machine.data.path().join("pki/agent.key");
+    let key = std::fs::read(&key_path).unwrap();
+    let retired_token = machine.cluster.token();
+    machine.stop();
+    machine.replace_ca();
+
+    for token in [machine.cluster.token(), retired_token] {
+        let before = machine.cluster.heartbeats();
+        machine.start_with(|options| options.token = Some(token));
+        wait::until_true("heartbeats", || machine.cluster.heartbeats() > before + 2);
+        machine.stop();
+    }
+    machine.start();
+    let sandbox = machine.sandbox("t", 0);
+    std::fs::write(sandbox.join("stop"), "").unwrap();
+    machine.until_state("t", "Finished");
+    let starts = std::fs::read_to_string(sandbox.join("starts")).unwrap();
+    assert_eq!(starts, "started\n");
+    assert_eq!(std::fs::read(&key_path).unwrap(), key, "it owns the name");
+    assert_eq!(machine.cluster.tokens(), 1, "a token is the last resort");
+}

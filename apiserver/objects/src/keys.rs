@@ -78,6 +78,12 @@ pub fn follower(server: &str) -> Bytes {
     format!("/authority/servers/{server}").into()
 }
 
+/// The key that holds the hash of the new CA once this agent has presented a certificate of it.
+#[must_use]
+pub fn agent_ca(name: &str) -> Bytes {
+    format!("/authority/agents/{name}").into()
+}
+
 /// The key under which the definitions of a group claim their names.
 #[must_use]
 pub fn names(group: &str) -> Bytes {

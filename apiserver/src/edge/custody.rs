@@ -211,7 +211,8 @@ impl Custody {
         if !is_new && !self.looks.is_multiple_of(ROUND) {
             return;
         }
-        let reached = match change.content {
+        let trust = self.context.authority.now();
+        let reached = match change.content.map(|content| content.not_behind(&trust)) {
             Ok(content) if self.told.to == content.to && self.told.stage >= Some(content.stage) => {
                 Ok(content)
             }
@@ -338,8 +339,14 @@ impl Custody {
         let Ok(content) = change.content else {
             return Ok(());
         };
+        let trust = self.context.authority.now();
+        let is_finished_here = content.clone().not_behind(&trust).stage == Stage::Done;
         let next = match content.stage.next() {
             Some(stage) => content.clone().at(stage),
+            // A snapshot from the middle of a finished rotation was restored.
+            None if content.stage == Stage::Issue && is_finished_here => {
+                content.clone().at(Stage::Show)
+            }
             None if content.stage == Stage::Done && content.has_keys() => {
                 content.clone().without_keys()
             }
@@ -368,7 +375,8 @@ fn is_due(validity: Option<Validity>, now_s: u64) -> bool {
     validity.is_none_or(|own| own.ends_s - now_s < (own.ends_s - own.begins_s) / 3)
 }
 
-fn txn(ops: Vec<Op>) -> Txn {
+/// A transaction without guards.
+pub(super) fn txn(ops: Vec<Op>) -> Txn {
     Txn {
         request_id: ambient::seed(),
         stamp_ms: ambient::now_s() * 1000,

@@ -13,6 +13,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use objects::status::{Failure, Gr};
 use objects::user::User;
+use rustls_pki_types::CertificateDer;
 use tokio::time::Instant;
 
 use super::audit::Record;
@@ -87,6 +88,11 @@ impl Front {
     /// The policy as this replica knows it now.
     pub(crate) fn authorizer(&self) -> crate::authorize::Authorizer {
         self.0.engine.authorizer()
+    }
+
+    /// Reads the certificate chain of a new connection.
+    pub(crate) fn certified(&self, chain: &[CertificateDer<'_>]) -> Option<Certified> {
+        self.0.authority.certified(chain, ambient::now_s())
     }
 
     /// Answers a request: gives it an id, writes its audit record, and turns a panic into a 500.
@@ -273,6 +279,7 @@ async fn authenticated(
     };
     warrant::check_certificate(context, certificate, ambient::now_s())?;
     join::check_name(context, certificate).await?;
+    super::rotate::agents::record(context, certificate).await;
     let credential = Credential::Certificate(Arc::clone(certificate));
     Ok((Some(certificate.user.clone()), credential))
 }

@@ -165,6 +165,10 @@ fn stands(context: &Context, token: &str) -> Result<Verified, Mute> {
     }
     let verified = fresh(context, token, now_s, &view)?;
     identities.keep(hash, verified.clone());
+    // The signer may have been retired, and the cache emptied, during the verification.
+    if !Arc::ptr_eq(&trust, &context.authority.now()) {
+        identities.forget();
+    }
     Ok(verified)
 }
 

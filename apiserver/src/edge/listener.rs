@@ -32,7 +32,6 @@ use super::front::{Front, Origin};
 use super::gather::Gather;
 use super::http2::{self, Asker, Patience};
 use super::switch::{Below, Keep};
-use crate::pki;
 
 /// Pause after a failed accept. The usual reason is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -178,12 +177,12 @@ impl Door {
         keep: Keep,
     ) {
         let session = stream.get_ref().1;
-        let certificate = session.peer_certificates().and_then(<[_]>::first);
+        let certificate = session.peer_certificates();
         let asker = Asker {
             front: self.front.clone(),
             origin: Arc::new(Origin::network(
                 peer,
-                certificate.and_then(pki::certified),
+                certificate.and_then(|chain| self.front.certified(chain)),
                 stranger,
             )),
         };

@@ -1,5 +1,7 @@
 //! `/apis/stoa.dev/v1/authorities`: replacing the cluster's authority. `stoa auth rotate-ca` asks here.
 
+pub(crate) mod agents;
+
 use axum::extract::Request;
 use axum::response::Response;
 use jiff::Timestamp;
@@ -16,13 +18,13 @@ use crate::ambient;
 use crate::pki::{Stage, Succession, missing};
 
 /// Names of users in a refusal.
-const NAMED: usize = 5;
+const NAMED: usize = 20;
 
 /// Body of a request to finish.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Finish {
-    /// Do so although somebody still shows an old certificate.
+    /// Do so although an agent, a server or a user lacks the new CA.
     force: bool,
 }
 
@@ -99,14 +101,34 @@ async fn end(context: &Context, finish: &Finish) -> Result<(), Failure> {
         Stage::Show | Stage::Done => return Ok(()),
         Stage::Issue => {}
     }
-    let (late, count) = late(context);
-    if count > 0 && !finish.force {
-        let named = late.get(..NAMED).unwrap_or(&late).join(", ");
-        return Err(Failure::conflict_text(format!(
-            "{count} users still show a certificate of the old CA and would be locked out, such as {named}"
-        )));
+    if !finish.force {
+        ensure_nobody_is_late(context, &content).await?;
     }
     write(context, &content.at(Stage::Show), Some(change.revision)).await
+}
+
+/// Fails with 409, and names them, if servers, agents or users lack the new CA.
+async fn ensure_nobody_is_late(context: &Context, change: &Succession) -> Result<(), Failure> {
+    let behind = behind(context, change).await?.into_iter();
+    let mut problems: Vec<String> = behind
+        .map(|(name, why)| format!("server {name} is behind ({why}): start it or remove it"))
+        .collect();
+    let (late, count) = late(context, change).await?;
+    if count > 0 {
+        let named = late.get(..NAMED).unwrap_or(&late).join(", ");
+        problems.push(format!(
+            "{count} agents and users have no certificate of the new CA and would be locked out, such as \
+             {named}: wait a minute for running agents, start those that are switched off or delete their \
+             Agent objects, and replace kubeconfigs"
+        ));
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::conflict_text(format!(
+        "{}. `stoa auth rotate-ca --status` lists them, and --force finishes without them",
+        problems.join("; ")
+    )))
 }
 
 /// The servers that have not reached the present stage, with the reasons.
@@ -116,18 +138,36 @@ async fn behind(context: &Context, change: &Succession) -> Result<Vec<(String, S
     Ok(missing(change, &members, &standings(context)))
 }
 
-/// Users with old certificates, as the servers have seen them, and at least how many there are.
-fn late(context: &Context) -> (Vec<String>, usize) {
-    let standings = standings(context);
-    // What this server has seen since it told the others last counts as well.
-    let (mut names, own) = context.authority.late_users(NAMED);
-    let counts = standings.values().map(|standing| standing.late_count);
-    let count = counts.max().unwrap_or(0).max(own);
-    names.extend(standings.into_values().flat_map(|standing| standing.late));
-    names.sort();
-    names.dedup();
-    let count = count.max(names.len());
-    (names, count)
+/// All agents that lack the new CA, then users that servers have seen with old certificates; and at least how
+/// many there are.
+async fn late(context: &Context, change: &Succession) -> Result<(Vec<String>, usize), Failure> {
+    // This server's memory is more recent than its record.
+    let (mut users, mut count) = context.authority.late_users(NAMED);
+    let mut standings = standings(context);
+    let members = context.store().members().await?;
+    let others = members.iter().filter(|one| one.api_addr != context.address);
+    let others = others.filter_map(|one| standings.remove(&one.name));
+    for mut standing in others.filter(|standing| standing.to == change.to) {
+        // Servers of the previous release report agents as well.
+        let reported = standing.late.len();
+        standing
+            .late
+            .retain(|name| !name.starts_with(agents::USER_PREFIX));
+        if standing.late.len() == reported {
+            count = count.max(standing.late_count);
+        }
+        users.extend(standing.late);
+    }
+    users.sort();
+    users.dedup();
+    let mut names = Vec::new();
+    // A cluster that was restored with other keys has nothing to do with the recorded rotation.
+    if change.concerns(&context.authority.now().shown) {
+        names = agents::without_ca(&context.store().view(), &change.to);
+    }
+    let count = names.len() + count.max(users.len());
+    names.extend(users);
+    Ok((names, count))
 }
 
 async fn show(context: &Context) -> Result<Value, Failure> {
@@ -141,7 +181,7 @@ async fn show(context: &Context) -> Result<Value, Failure> {
         .into_iter()
         .map(|(name, reason)| json!({"name": name, "reason": reason}))
         .collect();
-    let (late, count) = late(context);
+    let (late, count) = late(context, &content).await?;
     let began = i64::try_from(content.began_s).ok();
     let began = began.and_then(|began_s| Timestamp::from_second(began_s).ok());
     shown["status"] = json!({

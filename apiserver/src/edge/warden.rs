@@ -104,9 +104,12 @@ impl Warden {
         let mut turns = tokio::time::interval(TURN);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut reader = Reader::new(&context);
+        let mut trust = context.authority.changes();
         loop {
             turns.tick().await;
-            let news = reader.news(&context);
+            let mut news = reader.news(&context);
+            // Credentials of a retired CA end like revoked ones.
+            news.revoked |= trust.borrow_and_update().has_changed();
             self.turn(&context, news).await;
         }
     }

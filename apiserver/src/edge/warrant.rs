@@ -197,8 +197,9 @@ pub(crate) fn check_certificate(
     context.authority.see(shown, now_s);
     if !context.authority.admits(shown) {
         return Err(Failure::unauthorized_text(
-            "the certificate is of a CA that this cluster has replaced: an agent joins again with a join token, \
-             people take a new kubeconfig from a server's data directory",
+            "the certificate is of a CA that this cluster has replaced: restart an agent with a fresh join token \
+             (`stoa token create`), and it rejoins under its name and keeps its running tasks; people take a new \
+             kubeconfig from a server's data directory",
         ));
     }
     let revoked = context.engine.revoked();

@@ -5,9 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::clock::Validity;
 use manifests::token::JoinRole;
+use objects::user::AGENTS;
+use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 
-use super::{Authority, Certified, PkiError, Subject, Trust};
+use super::tls::is_issued_by;
+use super::{Authority, Certified, PkiError, Subject, Trust, certified};
 
 const DAY_S: u64 = 24 * 60 * 60;
 
@@ -30,7 +33,7 @@ const LATE_MAX: usize = 20_000;
 #[derive(Clone, Debug)]
 pub struct Authorities {
     now: Arc<watch::Sender<Arc<Trust>>>,
-    /// Users seen with a certificate of the authority that is leaving.
+    /// Users seen with a certificate of the authority that is leaving. Agents are tracked in the store instead.
     late: Arc<Mutex<BTreeSet<String>>>,
     /// When certificates end, by their owner.
     dates: Arc<Mutex<BTreeMap<String, Date>>>,
@@ -199,22 +202,30 @@ impl Authorities {
         ending.map(sentence).collect()
     }
 
-    /// False for a certificate whose authority has ended while its connection was open. TLS looks at the
-    /// authority when a connection begins, and not at all when a session is resumed.
+    /// Reads the chain of a new connection, and finds the trusted CA that signed it. The signature decides: TLS
+    /// does not verify a resumed session, and the issuer that a certificate names may be missing or false.
+    #[must_use]
+    pub fn certified(&self, chain: &[CertificateDer<'_>], now_s: u64) -> Option<Certified> {
+        let mut found = certified(chain.first()?)?;
+        let now = self.now();
+        let mut newest_first = now.trusted.iter().rev();
+        if let Some(ca) = newest_first.find(|ca| is_issued_by(chain, ca, now_s)) {
+            ca.hash().clone_into(&mut found.authority);
+        }
+        Some(found)
+    }
+
+    /// True while the CA that signed a certificate is trusted. A connection may outlive its CA.
     #[must_use]
     pub fn admits(&self, shown: &Certified) -> bool {
         let now = self.now.borrow();
-        let is_settled = now.leaving.is_empty() && now.gone.is_empty();
-        if is_settled || shown.authority.is_empty() {
-            return true;
-        }
-        if !now.leaving.is_empty() {
+        let is_trusted = now.trusts(&shown.authority);
+        if is_trusted && !now.leaving.is_empty() && !shown.user.is_in(AGENTS) {
             let is_old = shown.authority == now.leaving;
             drop(now);
             self.note(&shown.user.name, is_old);
-            return true;
         }
-        shown.authority != now.gone
+        is_trusted
     }
 
     /// Notes whether a user still shows an old certificate.
@@ -255,19 +266,20 @@ impl Authorities {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Stage, Succession, certified};
+    use super::super::{Stage, Succession};
     use super::*;
 
     const NOW_S: u64 = 1_800_000_000;
 
-    fn shown(authority: &Authority) -> Certified {
-        let agent = Subject::Agent("a1".to_owned());
-        let pair = authority.issue(&agent, &[], NOW_S).unwrap();
-        certified(&pair.chain().unwrap()[0]).unwrap()
+    fn shown(authority: &Authority, subject: &Subject) -> Certified {
+        let chain = authority.issue(subject, &[], NOW_S).unwrap().chain();
+        let ours = Authorities::from(authority.clone());
+        ours.certified(&chain.unwrap(), NOW_S).unwrap()
     }
 
     #[test]
     fn old_certificates_are_noted_and_then_refused() {
+        let shown = |authority: &Authority| shown(authority, &Subject::Admin);
         let old = Authority::create(NOW_S).unwrap();
         let ours = Authorities::from(old.clone());
         let change = Succession::begin(&old, None, NOW_S).unwrap();
@@ -286,7 +298,7 @@ mod tests {
             assert_eq!(ours.late_users(1).1, usize::from(is_late), "{stage:?}");
             assert!(words.insert(ours.word()), "agents follow each stage");
             assert!(ours.admits(&shown(&new)));
-            assert_eq!(ours.late_users(1), (Vec::new(), 0), "the agent has renewed");
+            assert_eq!(ours.late_users(1), (Vec::new(), 0), "the user has renewed");
         }
     }
 
@@ -294,7 +306,7 @@ mod tests {
     fn people_are_warned_of_certificates_that_end() {
         let authority = Authority::create(NOW_S).unwrap();
         let ours = Authorities::from(authority.clone());
-        let agent = shown(&authority);
+        let agent = shown(&authority, &Subject::Agent("a1".to_owned()));
         let at = |days: u64| agent.expires_s - days * DAY_S;
         ours.date("server s1", at(0));
         for (now_s, words) in [

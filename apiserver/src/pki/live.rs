@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use objects::user::SERVERS;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
+use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier,
+};
 use rustls::sign::CertifiedKey;
 use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
@@ -105,10 +107,13 @@ impl Live {
     /// # Errors
     /// The TLS library refuses its own defaults.
     pub fn peer_server(&self) -> Result<ServerConfig, PkiError> {
-        self.server(Arc::new(InGroup {
+        let mut config = self.server(Arc::new(InGroup {
             any: Arc::new(self.clients(true)),
             group: SERVERS,
-        }))
+        }))?;
+        // A resumed session is not verified again, so it would outlive its CA.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        Ok(config)
     }
 
     /// For connecting to other replicas and to agents.
@@ -116,11 +121,13 @@ impl Live {
     /// # Errors
     /// The TLS library refuses its own defaults.
     pub fn client(&self) -> Result<ClientConfig, PkiError> {
-        Ok(ClientConfig::builder_with_provider(provider())
+        let mut config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Servers(self.clone())))
-            .with_client_cert_resolver(Arc::new(self.clone())))
+            .with_client_cert_resolver(Arc::new(self.clone()));
+        config.resumption = Resumption::disabled();
+        Ok(config)
     }
 
     fn server(&self, clients: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, PkiError> {

@@ -153,6 +153,8 @@ impl Papers {
             );
             return Ok(Trust::of(authority));
         }
+        // A server that shares the directory of keys may have finished the rotation.
+        let change = change.not_behind(&Trust::of(authority.clone()));
         let trust = change.trust(&authority)?;
         if change.stage == Stage::Done {
             self.keep(&change, &trust.shown, "")?;

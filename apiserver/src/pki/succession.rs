@@ -68,7 +68,7 @@ pub struct Succession {
     pub from: String,
     /// The hash of the new one.
     pub to: String,
-    /// The id of the old authority's key, as certificates name it.
+    /// The id of the old authority's key, as certificates name it. Servers of the previous release need it.
     from_id: String,
     old: Keys,
     new: Keys,
@@ -150,6 +150,16 @@ impl Succession {
         self
     }
 
+    /// The rotation as a server follows it that trusts `present`. A server that has retired the old CA never goes
+    /// back to an earlier stage, whatever a restored snapshot or a replayed log says.
+    #[must_use]
+    pub fn not_behind(self, present: &Trust) -> Self {
+        match present.trusts(&self.to) && !present.trusts(&self.from) {
+            true => self.at(Stage::Done),
+            false => self,
+        }
+    }
+
     /// The change without any key, for the time when every server has the new authority.
     #[must_use]
     pub fn without_keys(mut self) -> Self {
@@ -183,7 +193,6 @@ impl Succession {
             return Ok(Trust {
                 links,
                 retired: public_keys(self.certificates()),
-                gone: self.from_id.clone(),
                 ..Trust::of(new)
             });
         }
@@ -194,13 +203,12 @@ impl Succession {
             issuing: issuing.clone(),
             links,
             leaving,
-            gone: String::new(),
             retired: public_keys(self.older.iter()),
         };
         Ok(match self.stage {
             Stage::Trust => both(&old, &old, String::new(), String::new()),
-            Stage::Issue => both(&old, &new, String::new(), self.from_id.clone()),
-            Stage::Show | Stage::Done => both(&new, &new, links, self.from_id.clone()),
+            Stage::Issue => both(&old, &new, String::new(), self.from.clone()),
+            Stage::Show | Stage::Done => both(&new, &new, links, self.from.clone()),
         })
     }
 }
@@ -221,10 +229,8 @@ pub struct Trust {
     /// Certificates in PEM that servers send after their own, for agents and join tokens that know an older
     /// authority.
     pub links: String,
-    /// The id of the authority whose certificates will soon count no more; empty if there is none.
+    /// The hash of the authority whose certificates will soon count no more; empty if there is none.
     pub leaving: String,
-    /// The id of an authority whose certificates ended while connections were open; empty if there is none.
-    pub gone: String,
     /// Public keys of earlier authorities. Tokens that they signed count while a Secret holds them.
     pub retired: Vec<Vec<u8>>,
 }
@@ -239,9 +245,20 @@ impl Trust {
             trusted: vec![authority],
             links: String::new(),
             leaving: String::new(),
-            gone: String::new(),
             retired: Vec::new(),
         }
+    }
+
+    /// True if certificates of the CA with this hash count.
+    #[must_use]
+    pub fn trusts(&self, hash: &str) -> bool {
+        self.trusted.iter().any(|one| one.hash() == hash)
+    }
+
+    /// True if the CA that signs for agents has taken the place of another one.
+    #[must_use]
+    pub fn is_rotated(&self) -> bool {
+        !self.leaving.is_empty() || !self.retired.is_empty()
     }
 
     /// The certificates that others are to trust, in PEM. The first is the one that servers show: programs of
@@ -276,7 +293,7 @@ pub struct Standing {
     pub stage: Option<Stage>,
     /// Why it does not get further; empty if it does.
     pub problem: String,
-    /// Users that still show a certificate of the old authority: some of them, by name.
+    /// Users other than agents that still show a certificate of the old authority: some of them, by name.
     pub late: Vec<String>,
     /// Their number.
     pub late_count: usize,

@@ -1,12 +1,13 @@
 //! TLS configurations made from the authority and a certificate.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use objects::user::{SERVERS, User};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
@@ -94,7 +95,7 @@ pub struct Certified {
     pub issued_s: u64,
     /// The second of its end.
     pub expires_s: u64,
-    /// The id of the key that signed it, in hexadecimal; empty if the certificate does not say.
+    /// The hash of the CA that signed it. Empty unless [`super::Authorities::certified`] found a trusted one.
     pub authority: String,
 }
 
@@ -112,14 +113,29 @@ pub fn certified(certificate: &CertificateDer<'_>) -> Option<Certified> {
         // Certificates of this authority begin before their issue.
         issued_s: issued_s(parsed.raw_serial(), seconds(validity.not_before)?),
         expires_s: seconds(validity.not_after)?,
-        authority: key_ids(&parsed).1,
+        authority: String::new(),
     })
 }
 
 /// The id of an authority's key, as the certificates name it that it signs; empty if it has none.
 pub(super) fn id_of(authority: &Authority) -> String {
     let parsed = x509_parser::parse_x509_certificate(authority.certificate());
-    parsed.map_or_else(|_der| String::new(), |(_, parsed)| key_ids(&parsed).0)
+    let id = parsed.ok().and_then(|(_, parsed)| key_id(&parsed));
+    id.unwrap_or_default()
+}
+
+/// True if this CA has signed a client's chain, and the chain is valid at this time.
+pub(super) fn is_issued_by(chain: &[CertificateDer<'_>], ca: &Authority, now_s: u64) -> bool {
+    let (Some((leaf, intermediates)), Ok(roots)) = (chain.split_first(), roots(ca)) else {
+        return false;
+    };
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider()).build();
+    verifier.is_ok_and(|verifier| {
+        verifier
+            .verify_client_cert(leaf, intermediates, now)
+            .is_ok()
+    })
 }
 
 /// The public key of a certificate in PEM; none if it does not parse.
@@ -130,21 +146,14 @@ pub(super) fn public_key(pem: &str) -> Option<Vec<u8>> {
     Some(parsed.public_key().subject_public_key.data.to_vec())
 }
 
-/// The ids of a certificate's own key and of the key that signed it, where it names them.
-fn key_ids(certificate: &X509Certificate<'_>) -> (String, String) {
-    let (mut own, mut signers) = (String::new(), String::new());
-    for extension in certificate.iter_extensions() {
-        let parsed = extension.parsed_extension();
-        if let ParsedExtension::SubjectKeyIdentifier(id) = parsed {
-            own = hex(id.0);
-        }
-        if let ParsedExtension::AuthorityKeyIdentifier(named) = parsed
-            && let Some(id) = &named.key_identifier
-        {
-            signers = hex(id.0);
-        }
-    }
-    (own, signers)
+/// The id of a certificate's own key, if it names one.
+fn key_id(certificate: &X509Certificate<'_>) -> Option<String> {
+    certificate.iter_extensions().find_map(|extension| {
+        let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() else {
+            return None;
+        };
+        Some(hex(id.0))
+    })
 }
 
 /// A serial number in comparable form: lower case, without colons and leading zeros.

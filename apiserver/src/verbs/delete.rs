@@ -174,5 +174,6 @@ pub fn remove(world: &mut World, key: &Bytes) {
     if let Some(parts) = keys::parse(key).filter(|p| (p.group, p.plural) == (GROUP, "agents")) {
         // The next agent of this name is another machine.
         world.remove(&keys::agent_identity(parts.name));
+        world.remove(&keys::agent_ca(parts.name));
     }
 }

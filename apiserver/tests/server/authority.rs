@@ -12,7 +12,7 @@ const TOKENS: &str = "/apis/stoa.dev/v1/jointokens";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 /// Asks until the change has reached this stage on every server.
-async fn reached(client: &kube::Client, stage: &str) -> Value {
+pub(crate) async fn reached(client: &kube::Client, stage: &str) -> Value {
     let looks = async {
         loop {
             let (code, change) = raw(client, "GET", CHANGE, &[], "").await;

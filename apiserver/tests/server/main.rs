@@ -24,6 +24,7 @@ mod reviews;
 mod revocations;
 mod rig;
 mod rights;
+mod rotation;
 mod snapshots;
 mod socket;
 mod sockets;

@@ -28,6 +28,15 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// them are busy, because thousands of agents came at once.
 pub(super) const PATIENCE_MAX: Duration = Duration::from_secs(15);
 
+/// How TLS reports that one side does not trust the other's CA. HTTP/2 keeps only the text of such an error. It
+/// selects a log message and nothing else.
+const CA_MISMATCHES: [&str; 4] = [
+    "fatal alert: UnknownCA",
+    "fatal alert: DecryptError",
+    "peer certificate: UnknownIssuer",
+    "peer certificate: BadSignature",
+];
+
 /// The agent's heart.
 struct Heart {
     client: kube::Client,
@@ -38,8 +47,10 @@ struct Heart {
     telling: JoinSet<()>,
     /// The servers' word for the cluster's authorities.
     authority: watch::Sender<String>,
-    /// No server serves the agent, or all of them refuse it (true).
-    silence: Lasting<bool>,
+    /// No server serves the agent: whether they refuse its requests, and whether it is locked out.
+    silence: Lasting<(bool, bool)>,
+    /// TLS has failed for a CA since the last heartbeat that succeeded. Not every attempt reports that.
+    is_locked_out: bool,
     homeward: Homeward,
     /// How long a server may take over the next heartbeat.
     patience: Duration,
@@ -64,6 +75,7 @@ pub(crate) async fn beat(
         telling: JoinSet::new(),
         authority,
         silence: Lasting::new(),
+        is_locked_out: false,
         homeward: Homeward::at_start(),
         patience: PATIENCE,
         served_by: String::new(),
@@ -137,6 +149,7 @@ impl Heart {
 
     fn heard(&mut self) {
         self.patience = PATIENCE;
+        self.is_locked_out = false;
         let server = self.servers.in_use().url;
         if let Some(lasted) = self.silence.ends(Instant::now()) {
             let lasted_s = lasted.as_secs();
@@ -152,11 +165,20 @@ impl Heart {
     /// this one to say so.
     fn unheard(&mut self, error: &kube::Error) {
         let is_refused = matches!(error, kube::Error::Api(status) if status.code < 500);
-        let Some(lasts) = self.silence.holds(is_refused, Instant::now()) else {
+        let error = chain(error);
+        self.is_locked_out |= CA_MISMATCHES.iter().any(|text| error.contains(text));
+        let cause = (is_refused, self.is_locked_out);
+        let Some(lasts) = self.silence.holds(cause, Instant::now()) else {
             return;
         };
-        let (lasts_s, error) = (lasts.as_secs(), chain(error));
-        if is_refused {
+        let lasts_s = lasts.as_secs();
+        if self.is_locked_out && !is_refused {
+            warn!(
+                lasts_s,
+                error,
+                "the servers refuse this agent: the cluster has another CA than the agent's certificate. Restart the agent with a fresh join token (`stoa token create`); it rejoins under its name and keeps its running tasks"
+            );
+        } else if is_refused {
             warn!(
                 lasts_s,
                 error, "the servers refuse this agent; its tasks go on, and it keeps trying"

@@ -10,6 +10,7 @@ use manifests::wire::JoinResponse;
 use rcgen::{CertificateParams, KeyPair};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use sha2::{Digest, Sha256};
 
 use crate::edge::files::write_atomic;
 
@@ -19,6 +20,8 @@ pub(crate) struct Identity {
     pub(crate) certificate: CertificateDer<'static>,
     pub(crate) key: PrivateKeyDer<'static>,
     pub(crate) ca: Vec<CertificateDer<'static>>,
+    /// The hash of the CA that signed the certificate, as join tokens name it; empty if unknown.
+    pub(crate) issuer: String,
     /// The servers' word for the authorities at that time; empty if they said none.
     pub(crate) authority: String,
     /// Seconds since 1970 from which the certificate holds.
@@ -63,12 +66,15 @@ pub(crate) fn load(pki: &Path) -> io::Result<Option<Identity>> {
         return Ok(None);
     };
     let [key, ca] = ["agent.key", "ca.crt"].map(|name| fs::read(pki.join(name)));
+    let issuer = CertificateDer::pem_slice_iter(&certificate).nth(1);
+    let issuer = issuer.and_then(Result::ok).map(Sha256::digest);
     let certificate = CertificateDer::from_pem_slice(&certificate).map_err(|e| damaged(&e))?;
     let validity = Validity::of(&certificate);
     let validity = validity.ok_or_else(|| io::Error::other("agent.crt is no certificate"))?;
     let authority = read(&pki.join("authority"))?.unwrap_or_default();
     Ok(Some(Identity {
         certificate,
+        issuer: issuer.map(|hash| format!("{hash:x}")).unwrap_or_default(),
         authority: String::from_utf8_lossy(&authority).into_owned(),
         key: PrivateKeyDer::from_pem_slice(&key?).map_err(|e| damaged(&e))?,
         ca: trusted(&ca?)?,
@@ -137,6 +143,7 @@ mod tests {
             certificate,
             key: PrivateKeyDer::Pkcs8(key.into()),
             ca: Vec::new(),
+            issuer: String::new(),
             authority: "first".to_owned(),
             begins_s: 1_000,
             expires_s: 1_300,

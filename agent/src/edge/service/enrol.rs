@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use client::{Backoff, Servers, chain, dice};
 use http::{Request, header};
 use lasting::Lasting;
-use manifests::token::JoinRole;
+use manifests::token::{JoinRole, JoinToken};
 use manifests::wire::{JoinRequest, JoinResponse};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -27,7 +27,10 @@ const PAUSE_MAX_MS: u64 = 5_000;
 const ATTEMPT: Duration = Duration::from_secs(10);
 
 /// When the cluster changes its authority, agents ask for certificates within this time, not all at once.
-const SPREAD_MS: u64 = 60_000;
+const SPREAD_MS: u64 = 55_000;
+
+/// They wait at least this long: the first stage of a rotation takes seconds, and issues no new certificates.
+const SETTLE_MS: u64 = 5_000;
 
 /// Everything it takes to come by a certificate.
 #[derive(Debug)]
@@ -78,6 +81,14 @@ impl Enrolment {
         worn: Worn,
         mut authority: watch::Receiver<String>,
     ) {
+        match self.rejoin(&identity, &client, &worn).await {
+            Ok(Some(renewed)) => identity = renewed,
+            Ok(None) => {}
+            Err(error) => warn!(
+                error = %chain(&error),
+                "the servers accept neither this agent's certificate nor its join token: restart the agent with a fresh join token (`stoa token create`); it rejoins under its name and keeps its running tasks"
+            ),
+        }
         let mut trouble = Lasting::new();
         loop {
             let now_s = clock::now_us() / 1_000_000;
@@ -86,6 +97,8 @@ impl Enrolment {
                 match self.renew(&client, &worn).await {
                     Ok(renewed) => {
                         identity = renewed;
+                        // The servers count the agent as renewed from its first request on. A heartbeat does as well.
+                        is_accepted(&client).await;
                         trouble.ends(Instant::now());
                         let days = (identity.expires_s - now_s) / 86_400;
                         info!(days, "the certificate is renewed, and in use");
@@ -103,13 +116,53 @@ impl Enrolment {
                     }
                 }
             }
+            let spread = Duration::from_millis(SETTLE_MS + dice() % SPREAD_MS);
+            // A rotation waits for this agent, so a failed renewal is retried soon.
+            let interval = match identity.is_outdated(&authority.borrow()) {
+                true => spread,
+                false => identity.pause(),
+            };
             tokio::select! {
-                () = sleep(identity.pause()) => {}
-                Ok(()) = authority.changed() => {
-                    sleep(Duration::from_millis(dice() % SPREAD_MS)).await;
-                }
+                () = sleep(interval) => {}
+                Ok(()) = authority.changed() => sleep(spread).await,
             }
         }
+    }
+
+    /// Joins again, with the same key and name, if the servers refuse the certificate and the token names another
+    /// CA than the one that signed it. Returns `None` if there is no need or no such token. Waits for a server.
+    async fn rejoin(
+        &self,
+        identity: &Identity,
+        client: &kube::Client,
+        worn: &Worn,
+    ) -> Result<Option<Identity>, RunError> {
+        let is_of_another_ca = |token: &&str| {
+            let token = JoinToken::parse(token);
+            !identity.issuer.is_empty() && token.is_ok_and(|token| token.ca_hash != identity.issuer)
+        };
+        let Some(token) = self.token.as_deref().filter(is_of_another_ca) else {
+            return Ok(None);
+        };
+        let mut backoff = Backoff::doubling(100, PAUSE_MAX_MS);
+        // The token may be the outdated one of the two, left in a unit file.
+        while !is_accepted(client).await {
+            match self.join_once(token).await {
+                Ok(()) => {
+                    let renewed = self.kept()?;
+                    worn.change(&renewed)?;
+                    info!(
+                        "rejoined under the same name with a certificate of the new CA; running tasks are kept"
+                    );
+                    return Ok(Some(renewed));
+                }
+                Err(RunError::Join(error)) if error.is_passing() => backoff.pause().await,
+                // The server has only just come up.
+                Err(_) if is_accepted(client).await => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
     }
 
     /// The present certificate vouches for the next one. Servers of the release before want a token.
@@ -194,6 +247,14 @@ impl Enrolment {
             source,
         }
     }
+}
+
+/// True if a server responds to a request that is made with the present certificate.
+async fn is_accepted(client: &kube::Client) -> bool {
+    let Ok(request) = Request::get("/version").body(Vec::new()) else {
+        return false;
+    };
+    client.request_text(request).await.is_ok()
 }
 
 /// Asks for a certificate as the agent that this client shows itself to be.

@@ -18,16 +18,20 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause between two looks.
 const PAUSE: Duration = Duration::from_millis(500);
 
+/// What to do about the agents that a finished rotation has left behind.
+const REJOIN: &str = "  restart a locked-out agent with a fresh join token (`stoa token create`): it rejoins under its \
+                      name and keeps its running tasks";
+
 /// Flags of `auth rotate-ca`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Drop the old CA, once agents and people have new certificates
     #[arg(long)]
     finish: bool,
-    /// With --finish: lock out whoever still shows an old certificate
+    /// With --finish: lock out the agents and people that lack the new CA
     #[arg(long, requires = "finish")]
     force: bool,
-    /// Only show how far it is
+    /// Only show the stage, and who lacks the new CA
     #[arg(long, conflicts_with = "finish")]
     status: bool,
     #[command(flatten)]
@@ -98,6 +102,9 @@ fn told(change: &Value) -> String {
         let count = &status["lateCount"];
         let late = late.join(", ");
         lines.push(format!("  {count} still with an old certificate: {late}"));
+        if status["stage"] == "Done" {
+            lines.push(REJOIN.to_owned());
+        }
     }
     lines.join("\n")
 }
