@@ -24,6 +24,8 @@ pub mod naming;
 
 pub mod pool;
 
+pub mod pool_access;
+
 pub mod rbac;
 
 pub mod secret;

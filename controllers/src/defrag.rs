@@ -113,7 +113,10 @@ impl<'a> Search<'a> {
         let framework = self.world.frameworks.get(&waiting.framework)?;
         let ask = self.ask(waiting)?;
         let is_ours = framework.scheduler == Scheduler::Builtin;
-        let is_within = self.shares.within_limits(ask.pool, ask.resources).is_ok();
+        let is_within = self
+            .shares
+            .within_limits_with_reserved(self.ledger, ask.pool, None, ask.resources)
+            .is_ok();
         if !is_ours || !is_within {
             return None;
         }
@@ -220,7 +223,13 @@ impl<'a> Search<'a> {
         'a: 't,
     {
         let world: &'a World = self.world;
-        let first = || Some(&world.frameworks.get(&task.framework)?.pool);
+        let first = || {
+            Some(
+                &world
+                    .home_pool(world.frameworks.get(&task.framework)?)?
+                    .name,
+            )
+        };
         task.pool.as_ref().or_else(first)
     }
 
@@ -237,7 +246,14 @@ impl<'a> Search<'a> {
             && task.group.is_none()
             && task.reservation.is_none()
             && !is_stopping(task)
+            && self.may_return(task)
             && (self.whatever_pools_say || self.is_allowed(task))
+    }
+
+    /// False if its framework is gone, or has no pool left that it may use: the task would wait permanently.
+    fn may_return(&self, task: &Task) -> bool {
+        let framework = self.world.frameworks.get(&task.framework);
+        framework.is_some_and(|of| self.world.home_pool(of).is_some())
     }
 
     fn is_allowed(&self, task: &Task) -> bool {

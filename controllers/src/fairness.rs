@@ -67,8 +67,7 @@ struct Member {
 impl Member {
     /// The pool that pays for what is charged under this name.
     fn payer<'a>(&'a self, named: Option<&'a Name>) -> Option<&'a Name> {
-        let home = self.home.as_ref()?;
-        Some(named.unwrap_or(home))
+        named.or(self.home.as_ref())
     }
 
     fn within(&self, pool: &Name) -> Sum {
@@ -145,8 +144,8 @@ impl Shares {
         self.change(place, amount, false);
     }
 
-    /// This is the framework's first pool from now on; `None`: the framework does not exist. Then no pool is charged
-    /// for what it has, and it has no seat.
+    /// This is the framework's first pool from now on; `None`: the framework does not exist. Then it has no seat, and
+    /// only what names its pool stays charged.
     pub fn settle(&mut self, framework: &Key, home: Option<&Name>) {
         let known = self.frameworks.get(framework);
         if known.and_then(|member| member.home.as_ref()) == home {

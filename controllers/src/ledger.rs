@@ -8,7 +8,7 @@ mod census;
 mod crowd;
 mod journal;
 mod order;
-mod pools;
+mod reserved;
 mod sum;
 mod trial;
 
@@ -21,14 +21,16 @@ pub use account::{Account, Payer};
 pub use census::Bar;
 pub(crate) use census::Census;
 pub(crate) use order::Level;
-pub use pools::is_within;
-pub(crate) use pools::lineage;
+
+pub use crate::model::is_within;
+pub(crate) use crate::model::lineage;
 
 use crate::model::{Held, Key, Name, Shape, Task};
 use crate::world::World;
 use crowd::Crowd;
 use journal::Journal;
 use order::Order;
+use reserved::Reserved;
 use sum::Sum;
 
 /// Where resources are taken from: a reservation, or what nobody reserved.
@@ -53,6 +55,7 @@ pub struct Ledger {
     accounts: BTreeMap<Name, Account>,
     total: Sum,
     free: Sum,
+    reserved: Reserved,
     order: Order,
     journal: Journal,
     crowd: Arc<Crowd>,
@@ -141,8 +144,10 @@ impl Ledger {
         if was_open {
             loose = self.order.leave(agent, account.load, &account.lenders());
         }
+        self.reserved.remove(account);
         act(account);
         let before = account.settle();
+        self.reserved.add(account);
         let none = Resources::default();
         let old = if was_open { &before } else { &none };
         let new = if account.is_open() {

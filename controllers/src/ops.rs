@@ -120,7 +120,7 @@ pub(crate) fn delete_of(target: Target, uid: &str, version: Option<u64>) -> Oper
 pub(crate) struct Seat<'a> {
     /// The agent.
     pub(crate) agent: &'a Name,
-    /// The pool that is charged, if it is not the framework's first.
+    /// The pool that is charged.
     pub(crate) pool: Option<&'a Name>,
     /// The reservation whose resources it uses.
     pub(crate) reservation: Option<&'a Key>,

@@ -138,7 +138,7 @@ impl Preemptor {
         let later = world.frameworks.since(&first);
         let earlier = world.frameworks.iter().take_while(|f| f.key < first);
         for framework in later.chain(earlier) {
-            let known = world.pools.get(&framework.pool);
+            let known = world.home_pool(framework);
             let pool = known.filter(|pool| {
                 let builtin = framework.scheduler == Scheduler::Builtin;
                 builtin
@@ -246,7 +246,7 @@ impl Preemptor {
         let hold = Key::new("", &format!("promise-{}", self.sequence));
         let budgets = look.budgets.get_or_insert_with(|| Budgets::of(look.world));
         for (victim, why) in &plan.victims {
-            let message = tell::reason(unit, *why);
+            let message = tell::reason(unit, victim, *why);
             let operations = evict(victim, *why, &message, look.now_ms);
             budgets.spend(victim);
             let token = Token::Evict(victim.key.clone());

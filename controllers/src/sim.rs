@@ -20,6 +20,7 @@ mod audit;
 mod budget;
 mod fields;
 mod mesos;
+mod pools;
 mod problem;
 pub mod random;
 pub mod replay;

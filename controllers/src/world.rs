@@ -12,7 +12,10 @@ mod stopping;
 
 mod parts;
 
+mod pool_access;
+
 pub use kinds::{Change, Follow, SORTS, Watched, World, follow_all, thing};
+pub use pool_access::PoolDenied;
 pub use ranks::Rank;
 pub use shelf::{Delta, Seen, Shelf};
 pub use stopping::Stopping;
@@ -31,6 +34,9 @@ impl World {
             }
             if let Change::Reservation(delta) = change {
                 self.index.observe_reservation(delta);
+            }
+            if let Change::Namespace(delta) = change {
+                self.confinements.observe(delta);
             }
         }
         changes

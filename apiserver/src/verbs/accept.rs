@@ -54,7 +54,6 @@ pub fn accept(
         found.push(named.map_err(|failure| failure.within(&format!("tasks[{n}]")))?);
     }
     let accepted = Accepted {
-        charged: launch.charged(),
         executors: launch.executors(world, &found),
         offer: &offer,
         further: &further,
@@ -138,12 +137,6 @@ struct Launch<'a> {
 }
 
 impl Launch<'_> {
-    /// The pool that the tasks have to name; none if it is their framework's first.
-    fn charged(&self) -> Option<Value> {
-        let (first, pool) = (&self.framework["spec"]["pool"], &self.offer["spec"]["pool"]);
-        (!first.is_null() && first != pool).then(|| pool.clone())
-    }
-
     /// The executors that the tasks name and that run on the offer's agent already. They do not guard the write:
     /// an executor may end at any moment, and its agent then says so of the task.
     fn executors(&self, world: &World, tasks: &[Value]) -> BTreeSet<String> {

@@ -21,7 +21,7 @@ use crate::admission::webhooks::{self, Asking, Webhook};
 use crate::admission::{limits, policy, quota, typing};
 use crate::special::author::{self, is_remade};
 use crate::special::task::security;
-use crate::special::{agent, naming};
+use crate::special::{agent, naming, pool_access};
 use crate::world::World;
 use crate::write::{Action, Context, Write};
 
@@ -68,6 +68,7 @@ pub fn validate(
     object: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, Failure> {
+    pool_access::check(world, write, context, object, old)?;
     let before = before_remake(world, write, context, old);
     let old = before.as_ref().or(old);
     agent::check(write, context.user, object, old)?;

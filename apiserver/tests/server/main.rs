@@ -20,6 +20,7 @@ mod kinds;
 mod lines;
 mod logs;
 mod policies;
+mod pool_access;
 mod reviews;
 mod revocations;
 mod rig;

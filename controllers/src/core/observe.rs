@@ -12,6 +12,10 @@ impl Core {
     pub(super) fn observe(&mut self, change: &Change, now_ms: u64) {
         let writes = self.consider(change, now_ms);
         self.push(writes);
+        if change.alters_pool_access() {
+            let writes = self.allocator.observe_pool_access(&self.world);
+            self.push(writes);
+        }
         self.waits.observe(change, now_ms);
         for reconciler in &mut self.reconcilers {
             reconciler.observe(change, &self.world, now_ms);

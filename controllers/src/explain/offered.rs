@@ -67,6 +67,9 @@ fn obstacle(of: &Framework) -> Option<Why> {
 /// The pools for which no offers are made.
 fn closed(world: &World, of: &Framework) -> Option<String> {
     let why = |pool: &Name| {
+        if let Some(denied) = world.pool_denied(&of.key.namespace, pool) {
+            return Some(denied.to_string());
+        }
         if world.pools.get(pool).is_none() {
             return Some(format!("pool {pool} does not exist"));
         }
@@ -79,9 +82,18 @@ fn closed(world: &World, of: &Framework) -> Option<String> {
 
 fn all_closed(world: &World, of: &Framework) -> Option<Why> {
     let mut open = of.open_pools();
-    let none = open.all(|pool| world.pools.get(pool).is_none());
-    let any_exists = of.all_pools().any(|pool| world.pools.get(pool).is_some());
-    let reason = if any_exists { "Suppressed" } else { "NoPool" };
+    let none = open.all(|pool| world.usable_pool(of, pool).is_none());
+    let is_denied = |pool: &Name| world.pool_denied(&of.key.namespace, pool).is_some();
+    let reason = if of
+        .all_pools()
+        .any(|pool| world.usable_pool(of, pool).is_some())
+    {
+        "Suppressed"
+    } else if of.all_pools().any(is_denied) {
+        "PoolForbidden"
+    } else {
+        "NoPool"
+    };
     none.then(|| (reason, closed(world, of).unwrap_or_default()))
 }
 

@@ -32,12 +32,18 @@ pub(super) fn is_next(world: &World, queue: &Queue, (framework, class): &(Key, C
 }
 
 fn has_pool(world: &World, of: &Framework) -> bool {
-    of.all_pools().any(|pool| world.pools.get(pool).is_some())
+    of.all_pools()
+        .any(|pool| world.usable_pool(of, pool).is_some())
 }
 
 /// That these tasks are being stopped for the class, if any are.
-pub(super) fn making_room<'a>(victims: impl Iterator<Item = &'a Key>) -> Option<Explanation> {
-    let mut names: Vec<String> = victims.map(|task| format!("task {task}")).collect();
+pub(super) fn making_room<'a>(
+    victims: impl Iterator<Item = &'a Key>,
+    namespace: &str,
+) -> Option<Explanation> {
+    let mut names: Vec<String> = victims
+        .map(|task| task.describe("task", namespace))
+        .collect();
     let more = names.len().saturating_sub(EXAMPLES_MAX);
     names.truncate(EXAMPLES_MAX);
     names.extend((more > 0).then(|| format!("{more} more")));
@@ -59,6 +65,12 @@ pub(super) fn first(
         return homeless(text);
     };
     if !has_pool(world, of) {
+        let mut pools = of.all_pools();
+        if let Some(denied) = pools.find_map(|pool| world.pool_denied(&framework.namespace, pool)) {
+            let text = format!("framework {} is not ready: {denied}", framework.name);
+            let relief = "an administrator to allow the pool, or a framework in another pool";
+            return First::Said(simple(Cause::NoFramework, text, Some(relief.to_owned())));
+        }
         let text = format!(
             "framework {} names pool {}, which does not exist",
             framework.name, of.pool
@@ -105,7 +117,9 @@ fn homeless(text: String) -> First {
 /// The bid is below what every pool asks for.
 fn too_cheap(world: &World, of: &Framework, unit: &Unit) -> Explanation {
     let bid = unit.tasks.first().map_or(0.0, |task| task.bid);
-    let known = of.all_pools().filter_map(|pool| world.pools.get(pool));
+    let known = of
+        .all_pools()
+        .filter_map(|pool| world.usable_pool(of, pool));
     let prices = known.map(|pool| {
         format!(
             "pool {} takes no less than {}",
@@ -143,8 +157,11 @@ pub(super) fn last(world: &World, allocator: &Allocator, survey: Survey) -> Expl
     if let Some(why) = outgrown(allocator, &question).filter(|_| fits > 0) {
         return why;
     }
+    if let Some(why) = reserved(allocator, &question).filter(|_| fits > 0) {
+        return why;
+    }
     if fits > 0 {
-        let (cause, detail) = fitting(allocator, &question);
+        let (cause, detail) = fitting(world, allocator, &question);
         found.push(Refused {
             agents: fits,
             examples: Vec::new(),
@@ -159,6 +176,27 @@ pub(super) fn last(world: &World, allocator: &Allocator, survey: Survey) -> Expl
         why.waits_for = why.waits_for.map(|wait| format!("{wait}{stopped}"));
     }
     why
+}
+
+/// Reservations that the unit cannot use hold the rest of its pool's limit.
+fn reserved(allocator: &Allocator, question: &Question) -> Option<Explanation> {
+    let Allocator { shares, ledger, .. } = allocator;
+    let within = shares.within_limits_with_reserved(ledger, &question.pool, None, &question.whole);
+    let hit = within.err()?;
+    let amount = |amount| amount_text(&hit.resource, amount);
+    let detail = format!(
+        "pool {} uses or reserves {} of at most {} {}, and this asks for {} more than its reservations can give it",
+        hit.pool,
+        amount(hit.has),
+        amount(hit.limit),
+        hit.resource,
+        amount(hit.more)
+    );
+    let relief = format!(
+        "tasks or reservations of pool {} to end, or its limit to be raised",
+        hit.pool
+    );
+    Some(simple(Cause::QuotaLimit, detail, Some(relief)))
 }
 
 /// The tasks of a group fit one by one, and together they need more than all agents have.
@@ -187,26 +225,37 @@ fn stopped(world: &World, pool: &Name) -> &'static str {
 }
 
 /// There are agents that would do: something else than room is in the way.
-fn fitting(allocator: &Allocator, question: &Question) -> (Cause, String) {
+fn fitting(world: &World, allocator: &Allocator, question: &Question) -> (Cause, String) {
     let (shares, pool) = (&allocator.shares, &question.pool);
     let free = allocator.ledger.free();
     let count = question.unit.tasks.len();
+    let namespace = question.namespace();
     match shares.keeper(pool, free, &question.whole) {
-        Some(owed) => (
-            Cause::Guaranteed,
-            format!("free resources are guaranteed to pool {owed}"),
-        ),
+        Some(owed) => {
+            let owed = world.visible_pool(namespace, &owed);
+            let owed = owed.map_or("another pool".to_owned(), |owed| format!("pool {owed}"));
+            (
+                Cause::Guaranteed,
+                format!("free resources are guaranteed to {owed}"),
+            )
+        }
         None if count > 1 => (
             Cause::Group,
             format!("all {count} tasks of the group have to fit at the same time"),
         ),
-        None => (Cause::FairShare, describe(pool, &shares.turn(pool))),
+        None => (
+            Cause::FairShare,
+            describe(world, namespace, pool, &shares.turn(pool)),
+        ),
     }
 }
 
 /// Whose turn it is, with what each has for its weight.
-fn describe(pool: &Name, turn: &Turn) -> String {
-    let one = |(name, share): &(Name, Ratio)| format!("{name} ({share})");
+fn describe(world: &World, namespace: &str, pool: &Name, turn: &Turn) -> String {
+    let one = |(name, share): &(Name, Ratio)| {
+        let name = world.visible_pool(namespace, name);
+        format!("{} ({share})", name.unwrap_or("another pool"))
+    };
     let ahead = turn.ahead.iter().take(EXAMPLES_MAX).map(one);
     let more = turn.ahead.len().saturating_sub(EXAMPLES_MAX);
     let ahead: Vec<String> = ahead

@@ -61,6 +61,12 @@ impl Question {
         }
     }
 
+    /// The namespace in which the explanation is read.
+    pub(super) fn namespace(&self) -> &str {
+        let first = self.unit.tasks.first();
+        first.map_or("", |task| &task.key.namespace)
+    }
+
     fn ask(&self, world: &World) -> Ask<'_> {
         let pool = world.pools.get(&self.pool);
         Ask {
@@ -166,7 +172,7 @@ impl Survey {
             } else if obstacle == Obstacle::Insufficient {
                 self.tally.lack(agent, &ask, &account.free(&None), FREE);
             } else {
-                let (cause, detail) = words(&obstacle, agent);
+                let (cause, detail) = words(world, self.question.namespace(), &obstacle, agent);
                 self.tally.refuse(agent, cause, detail);
             }
         }

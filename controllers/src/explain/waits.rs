@@ -133,7 +133,7 @@ impl Waits {
         let Change::Task(delta) = change else {
             // Those are written all the time, and nobody waits for them.
             let is_idle = matches!(change, Change::Lease(_) | Change::Namespace(_));
-            self.changes += u64::from(!is_idle);
+            self.changes += u64::from(!is_idle || change.alters_pool_access());
             return;
         };
         let task = delta.latest();
@@ -323,7 +323,8 @@ impl Waits {
             return None;
         }
         let (framework, class) = &*subject;
-        if let Some(why) = reasons::making_room(view.preemptor.victims_of(framework, class)) {
+        let victims = view.preemptor.victims_of(framework, class);
+        if let Some(why) = reasons::making_room(victims, &framework.namespace) {
             self.say(view, &subject, why);
             return None;
         }

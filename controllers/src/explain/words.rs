@@ -5,9 +5,15 @@ use manifests::explain::Cause;
 use crate::model::{Agent, Key, Name};
 use crate::placement::Obstacle;
 use crate::preempt::is_promise;
+use crate::world::World;
 
 /// A sentence without its subject, the agent. Amounts that are missing are told elsewhere, for many agents at a time.
-pub(super) fn words(obstacle: &Obstacle, agent: &Agent) -> (Cause, String) {
+pub(super) fn words(
+    world: &World,
+    namespace: &str,
+    obstacle: &Obstacle,
+    agent: &Agent,
+) -> (Cause, String) {
     let told = || obstacle.told().unwrap_or_default();
     match obstacle {
         Obstacle::NotReady => (Cause::AgentNotReady, format!("is {:?}", agent.phase)),
@@ -41,19 +47,23 @@ pub(super) fn words(obstacle: &Obstacle, agent: &Agent) -> (Cause, String) {
             Cause::Insufficient,
             format!("has given port {ports} to others"),
         ),
-        Obstacle::Reserved(hold, pool) => (Cause::Reserved, held(hold, pool)),
+        Obstacle::Reserved(hold, pool) => (Cause::Reserved, held(world, namespace, hold, pool)),
         Obstacle::TooLarge => (Cause::TooLarge, "is too small".to_owned()),
         Obstacle::Insufficient => (Cause::Insufficient, "is full".to_owned()),
     }
 }
 
 /// Not only reservations hold something: an agent does for a pool by its own word, and so does a promise.
-fn held(hold: &Key, pool: &Name) -> String {
+fn held(world: &World, namespace: &str, hold: &Key, pool: &Name) -> String {
+    let pool = world.visible_pool(namespace, pool);
+    let pool = pool.map_or("another pool".to_owned(), |pool| format!("pool {pool}"));
     if is_promise(hold) {
-        format!("keeps room for a task of pool {pool}, for which others are stopped")
+        "keeps capacity for a task for which others are stopped".to_owned()
     } else if hold.namespace.is_empty() {
-        format!("holds resources for pool {pool} since its start")
+        format!("holds resources for {pool} since its start")
+    } else if *hold.namespace == *namespace {
+        format!("reservation {hold} holds resources for {pool}")
     } else {
-        format!("reservation {hold} holds resources for pool {pool}")
+        "a reservation of another namespace holds resources for another pool".to_owned()
     }
 }

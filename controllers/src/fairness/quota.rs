@@ -6,7 +6,7 @@ use manifests::resources::{Milli, Resources};
 use super::Shares;
 use super::node::Node;
 use super::sum::{Sum, milli};
-use crate::ledger::{is_within, lineage};
+use crate::ledger::{Ledger, is_within, lineage};
 use crate::model::Name;
 
 /// The limit that would be passed.
@@ -30,10 +30,37 @@ impl Shares {
     /// # Errors
     /// The first limit, from the pool upwards, that would be passed.
     pub fn within_limits(&self, pool: &str, more: &Resources) -> Result<(), LimitHit> {
+        self.check_limits(pool, more, |_, _| 0)
+    }
+
+    /// The same, with what reservations hold and nobody uses counted too. `reserved_for`: the pool for which `more` is
+    /// reserved already, so that the limits from there upwards have counted it.
+    ///
+    /// # Errors
+    /// The first limit, from the pool upwards, that would be passed.
+    pub fn within_limits_with_reserved(
+        &self,
+        ledger: &Ledger,
+        pool: &str,
+        reserved_for: Option<&Name>,
+        more: &Resources,
+    ) -> Result<(), LimitHit> {
+        self.check_limits(pool, more, |above, resource| {
+            unused(ledger, above, reserved_for, resource)
+        })
+    }
+
+    fn check_limits(
+        &self,
+        pool: &str,
+        more: &Resources,
+        besides: impl Fn(&str, &str) -> u128,
+    ) -> Result<(), LimitHit> {
         for node in self.upwards(pool) {
             for (resource, limit) in node.pool.iter().flat_map(|pool| &pool.limits) {
                 let limit = Milli::new(*limit).unwrap_or_default();
-                let (has, more) = (node.subtree.get(resource), more.get(resource));
+                let has = node.subtree.get(resource) + besides(&node.name, resource);
+                let more = more.get(resource);
                 if !more.is_zero() && has.saturating_add(more.wide()) > limit.wide() {
                     return Err(LimitHit {
                         pool: node.name.clone(),
@@ -48,14 +75,23 @@ impl Shares {
         Ok(())
     }
 
-    /// The part of `amount` that the limits of a pool and of those above it leave room for.
+    /// The part of `amount` that the limits of a pool and of those above it leave room for. `reserved_for` is as in
+    /// [`Self::within_limits_with_reserved`].
     #[must_use]
-    pub fn under_limits(&self, pool: &str, amount: &Resources) -> Resources {
+    pub fn under_limits(
+        &self,
+        ledger: &Ledger,
+        pool: &str,
+        reserved_for: Option<&Name>,
+        amount: &Resources,
+    ) -> Resources {
         let mut clipped = amount.clone();
         for node in self.upwards(pool) {
             for (resource, limit) in node.pool.iter().flat_map(|pool| &pool.limits) {
                 let limit = Milli::new(*limit).unwrap_or_default();
-                let room = limit.wide().saturating_sub(node.subtree.get(resource));
+                let has =
+                    node.subtree.get(resource) + unused(ledger, &node.name, reserved_for, resource);
+                let room = limit.wide().saturating_sub(has);
                 let least = clipped.get(resource).min(milli(room));
                 clipped.set(resource, least);
             }
@@ -166,4 +202,11 @@ impl Shares {
     fn upwards(&self, pool: &str) -> impl Iterator<Item = &Node> {
         lineage(pool).filter_map(|name| self.pools.get(name))
     }
+}
+
+/// How much unused reserved resources take of the limit of `pool`; nothing if the request is a part of them.
+fn unused(ledger: &Ledger, pool: &str, reserved_for: Option<&Name>, resource: &str) -> u128 {
+    let is_part = reserved_for.is_some_and(|holder| is_within(holder, pool));
+    let unused = ledger.unused_reserved(pool).filter(|_| !is_part);
+    unused.map_or(0, |unused| unused.get(resource).wide())
 }

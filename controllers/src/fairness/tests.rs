@@ -88,8 +88,7 @@ impl Plain {
         &self,
         charge: &(&'static str, Option<&'static str>, Amounts),
     ) -> Option<&'static str> {
-        let home = *self.homes.get(charge.0)?;
-        Some(charge.1.unwrap_or(home))
+        charge.1.or_else(|| self.homes.get(charge.0).copied())
     }
 
     fn sum(&self, counts: impl Fn(&'static str, &'static str) -> bool) -> Amounts {
@@ -343,7 +342,12 @@ fn compare(plain: &Plain, shares: &Shares) {
             within,
             "{pool}"
         );
-        let room = shares.under_limits(pool, &resources([1, 0]));
+        let room = shares.under_limits(
+            &crate::ledger::Ledger::default(),
+            pool,
+            None,
+            &resources([1, 0]),
+        );
         assert_eq!(room == resources([1, 0]), within, "{pool}");
     }
     assert_eq!(shares.owes(), owes);
@@ -406,8 +410,9 @@ fn each_pool_is_charged_for_what_was_taken_for_it_once_both_exist() {
     shares.establish(&a, None);
     assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(0)]);
     shares.establish(&a, Some(&pool("eng.a", &quota)));
+    shares.add(&place("f", Some("b")), &cpus(2));
     shares.settle(&framework, None);
-    assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(0)]);
+    assert_eq!(has(&shares), [cpus(0), cpus(0), cpus(2)]);
 }
 
 #[test]

@@ -206,7 +206,8 @@ impl Census {
         let mut tallies = self.tallies.iter();
         let mut shuns = of.shuns.iter();
         tallies.any(|tally| tally.whom.includes(&of.namespace, &of.labels))
-            || shuns.any(|(_, whom)| whom.includes(&self.namespace, &self.labels))
+            || of.namespace == self.namespace
+                && shuns.any(|(_, whom)| whom.includes(&self.namespace, &self.labels))
     }
 
     /// So many such tasks are on the agent more than before, or fewer.
@@ -217,6 +218,10 @@ impl Census {
             {
                 tally.shift(place, by);
             }
+        }
+        // Otherwise one tenant could keep all others off every agent on which it has a task.
+        if of.namespace != self.namespace {
+            return;
         }
         for (key, whom) in &of.shuns {
             if whom.includes(&self.namespace, &self.labels)

@@ -101,12 +101,6 @@ impl Framework {
         connection.map(|connection| &*connection.stream)
     }
 
-    /// What its tasks say of the pool that is charged: nothing for its first.
-    #[must_use]
-    pub fn charged(&self, pool: &Name) -> Option<Name> {
-        (*pool != self.pool).then(|| pool.clone())
-    }
-
     /// Whether it wants offers of this agent for this pool.
     #[must_use]
     pub fn fancies(&self, agent: &Agent, pool: &Name) -> bool {

@@ -114,6 +114,7 @@ impl Kept for Pool {
             lends: quota.lend,
             guarantees: exact(&quota.guarantees).without_ports(),
             limits: limits.collect(),
+            namespaces: kind.spec.namespaces,
             status: kind.status.unwrap_or_default(),
         }
     }

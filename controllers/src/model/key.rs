@@ -32,6 +32,17 @@ impl Key {
         Some(Self::new(namespace, name))
     }
 
+    /// The object, which is of this kind, as a message in `namespace` may name it: `task a/t`, or `a task of another
+    /// namespace`.
+    #[must_use]
+    pub fn describe(&self, kind: &str, namespace: &str) -> String {
+        if *self.namespace == *namespace {
+            format!("{kind} {self}")
+        } else {
+            format!("a {kind} of another namespace")
+        }
+    }
+
     /// Another name in the same namespace.
     #[must_use]
     pub fn sibling(&self, name: &str) -> Self {

@@ -73,6 +73,8 @@ pub struct Pool {
     pub guarantees: Resources,
     /// Ceilings by resource, thousandths; a zero is a ceiling too.
     pub limits: BTreeMap<String, i64>,
+    /// The namespaces that may use it and the pools below it; empty: it names none.
+    pub namespaces: Vec<String>,
     /// Status as stored.
     pub status: manifests::kinds::ResourcePoolStatus,
 }
@@ -112,7 +114,7 @@ pub struct Task {
     pub agent: Option<Name>,
     /// The reservation it uses.
     pub reservation: Option<Key>,
-    /// The pool that is charged; `None`: its framework's first.
+    /// The pool that is charged. `None`, while it waits or if an earlier release bound it: its framework's first.
     pub pool: Option<Name>,
     /// Where in its life.
     pub state: TaskState,

@@ -207,8 +207,7 @@ impl Book {
         }
     }
 
-    /// The offers of a place, whatever the pool: of one of an earlier term it may not be known whether the
-    /// pool is its framework's first.
+    /// The offers of a place, whatever the pool: a task that an earlier release bound may name none.
     fn beside(&self, place: &Place) -> BTreeSet<Key> {
         let same =
             |entry: &&Entry| entry.is_for(&place.framework) && entry.place.source == place.source;

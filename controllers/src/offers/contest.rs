@@ -58,8 +58,8 @@ impl Allocator {
         let [task] = unit.tasks.as_slice() else {
             return None;
         };
-        let pool = &world.frameworks.get(framework)?.pool;
-        let strategy = world.pools.get(pool)?.placement;
+        let home = world.home_pool(world.frameworks.get(framework)?)?;
+        let (pool, strategy) = (&home.name, home.placement);
         if task.fault.is_some() {
             return None;
         }
@@ -92,7 +92,11 @@ impl Allocator {
         };
         self.shares.sub(&offer.place, &offer.charged);
         let free = plus(self.ledger.free(), &offer.charged.without_ports());
-        let within = self.shares.within_limits(ask.pool, ask.resources).is_ok();
+        let reserved_for = self.ledger.account(&offer.place.agent).reserved_for(&None);
+        let within = self
+            .shares
+            .within_limits_with_reserved(&self.ledger, ask.pool, reserved_for, ask.resources)
+            .is_ok();
         let kept =
             self.shares.owes() && self.shares.keeper(ask.pool, &free, ask.resources).is_some();
         self.shares.add(&offer.place, &offer.charged);

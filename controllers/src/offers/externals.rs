@@ -106,7 +106,9 @@ impl Round<'_> {
             }
             for pool in framework.open_pools() {
                 let looked = guests.looked.get(&(key.clone(), pool.clone()));
-                if world.pools.get(pool).is_some() && looked.is_none_or(|looked| *looked < stamp) {
+                if world.usable_pool(framework, pool).is_some()
+                    && looked.is_none_or(|looked| *looked < stamp)
+                {
                     allocator.shares.seat(key, pool);
                     self.invited = true;
                 }

@@ -135,7 +135,7 @@ impl Round<'_> {
     /// less than the framework's minimum, and so not worth offering.
     fn allowed(&mut self, to: &Contender, place: &Place) -> Option<Resources> {
         let minimum = &to.framework.appetite.terms.minimum;
-        let (ledger, shares) = (&mut self.allocator.ledger, &self.allocator.shares);
+        let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
         let free = ledger
             .account(&place.agent)
             .free(&place.source)
@@ -144,7 +144,8 @@ impl Round<'_> {
         if !is_worth(&free, minimum) {
             return None;
         }
-        let mut amount = shares.under_limits(&to.pool, &free);
+        let reserved_for = ledger.account(&place.agent).reserved_for(&place.source);
+        let mut amount = shares.under_limits(ledger, &to.pool, reserved_for, &free);
         if place.source.is_none() && shares.owes() {
             let spare = shares.spare(&to.pool, ledger.free(), &amount);
             // One without the other runs nothing, and would be missing beside what is kept.

@@ -37,7 +37,7 @@ impl Allocator {
                 // One of ours that is over; the stream of offers is behind.
                 return Vec::new();
             }
-            self.inherit(world, offer);
+            self.inherit(offer);
         }
         let Some(entry) = self.book.get_mut(&offer.key) else {
             return Vec::new();
@@ -72,15 +72,10 @@ impl Allocator {
     }
 
     /// An offer of an earlier term: charged in full, and withdrawn before its agent is used.
-    fn inherit(&mut self, world: &World, offer: &Offer) {
-        let framework = world.frameworks.get(&offer.framework);
-        let charged = framework.map_or_else(
-            || Some(offer.pool.clone()),
-            |framework| framework.charged(&offer.pool),
-        );
+    fn inherit(&mut self, offer: &Offer) {
         let place = Place {
             framework: offer.framework.clone(),
-            pool: charged,
+            pool: Some(offer.pool.clone()),
             agent: offer.agent.clone(),
             source: offer.reservation.clone(),
         };

@@ -249,6 +249,18 @@ impl Allocator {
         self.doom(unwanted)
     }
 
+    /// Namespaces may use other pools than before: offers in pools that are closed to them are withdrawn.
+    pub fn observe_pool_access(&mut self, world: &World) -> Vec<Write> {
+        self.guests.revive_all();
+        self.freed = true;
+        let denied = self.book.iter().filter(|entry| {
+            let denied = world.pool_denied(&entry.key.namespace, &entry.pool);
+            denied.is_some()
+        });
+        let denied = denied.map(|entry| entry.key.clone()).collect();
+        self.doom(denied)
+    }
+
     /// A pool changed.
     pub fn observe_pool(&mut self, delta: &Delta<Pool>) -> Vec<Write> {
         let pool = delta.latest();

@@ -59,8 +59,7 @@ impl Contender {
     pub(super) fn place(&self, agent: &Name, source: Source) -> Place {
         Place {
             framework: self.framework.key.clone(),
-            // The pool as its tasks name it: not at all, if it is the framework's first.
-            pool: self.framework.charged(&self.pool),
+            pool: Some(self.pool.clone()),
             agent: agent.clone(),
             source,
         }
@@ -134,8 +133,8 @@ impl Round<'_> {
         let waiting: Vec<Key> = self.queue.contenders().cloned().collect();
         let mut builtin = 0_usize;
         for key in &waiting {
-            if let Some(framework) = self.builtin(key) {
-                self.allocator.shares.seat(key, &framework.pool);
+            if let Some((_, pool)) = self.builtin(key) {
+                self.allocator.shares.seat(key, &pool);
                 builtin += 1;
             } else {
                 // Somebody else places its tasks, or nobody does. A change of frameworks or pools brings it back.
@@ -147,6 +146,7 @@ impl Round<'_> {
             let framework = self.world.frameworks.get(&key);
             // It may have left the pool since it took its seat.
             let framework = framework.filter(|of| of.open_pools().any(|open| *open == pool));
+            let framework = framework.filter(|of| self.world.usable_pool(of, &pool).is_some());
             // Nor may one be given anything that kept its seat in an earlier round, and must wait by now.
             let framework = framework.filter(|of| self.may_ask(of));
             let framework = framework.cloned();
@@ -182,8 +182,8 @@ impl Round<'_> {
     /// The round ended before all of these had found out whether there is more for them.
     fn clear(&mut self, waiting: &[Key]) {
         for key in waiting {
-            if let Some(framework) = self.builtin(key) {
-                self.allocator.shares.unseat(key, &framework.pool);
+            if let Some((_, pool)) = self.builtin(key) {
+                self.allocator.shares.unseat(key, &pool);
             }
         }
     }
@@ -193,17 +193,17 @@ impl Round<'_> {
         !framework.meta.deleting && !self.allocator.resting.contains_key(&framework.key)
     }
 
-    /// The framework, if Stoa schedules its tasks and may do so now.
-    fn builtin(&self, key: &Key) -> Option<Arc<Framework>> {
+    /// The framework, if Stoa schedules its tasks and may do so now, and the pool in which it takes its turn.
+    fn builtin(&self, key: &Key) -> Option<(Arc<Framework>, Name)> {
         let framework = self.world.frameworks.get(key)?;
-        let known = self.world.pools.get(&framework.pool).is_some();
+        let pool = self.world.home_pool(framework)?;
         let serves = framework.scheduler == Scheduler::Builtin && !framework.meta.deleting;
-        (known && serves).then(|| Arc::clone(framework))
+        serves.then(|| (Arc::clone(framework), pool.name.clone()))
     }
 
     /// Places the next unit of a built-in framework, whoever's turn it is.
     pub(super) fn serve(&mut self, key: &Key) {
-        if let Some(framework) = self.builtin(key) {
+        if let Some((framework, _)) = self.builtin(key) {
             self.give_tasks(&framework);
         }
     }
@@ -221,7 +221,7 @@ impl Round<'_> {
 
     /// The victims of a preemption are gone: the unit for which they were stopped has the room before anybody else.
     fn keep(&mut self, promise: &Promise) {
-        let Some(framework) = self.builtin(&promise.framework) else {
+        let Some((framework, _)) = self.builtin(&promise.framework) else {
             return;
         };
         let waits = |task: &Arc<Task>| {

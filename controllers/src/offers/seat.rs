@@ -8,7 +8,7 @@ use manifests::resources::{Ranges, Resources};
 
 use super::round::Round;
 use crate::effect::{Lane, Token, Write};
-use crate::ledger::Place;
+use crate::ledger::{Place, Source, is_within};
 use crate::model::{Framework, Key, Name, Task};
 use crate::ops;
 use crate::placement::{Ask, choose};
@@ -167,16 +167,45 @@ impl Round<'_> {
         allowed.map_err(|_reason| Lack::Right)?;
         let among = buyer.among.as_ref();
         let found = choose(self.world, &allocator.ledger, ask, among, self.now_ms);
-        let (agent, source) = found.ok_or(Lack::Room)?;
+        let found =
+            Some(found.ok_or(Lack::Room)?).filter(|found| self.is_within_limits(ask, found));
+        let (agent, source) = found
+            .or_else(|| self.find_exclusive(ask))
+            .ok_or(Lack::Right)?;
         if !allocator.may_have(ask, &source) {
             return Err(Lack::Right);
         }
         Ok(Place {
             framework: buyer.framework.key.clone(),
-            pool: buyer.framework.charged(&buyer.pool),
+            pool: Some(buyer.pool.clone()),
             agent,
             source,
         })
+    }
+
+    /// Whether the limits allow the place beside what the pool's reservations hold elsewhere.
+    fn is_within_limits(&self, ask: &Ask<'_>, (agent, source): &(Name, Source)) -> bool {
+        let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
+        let reserved_for = ledger.account(agent).reserved_for(source);
+        let within =
+            shares.within_limits_with_reserved(ledger, ask.pool, reserved_for, ask.resources);
+        within.is_ok()
+    }
+
+    /// A place on an agent that is reserved whole, and so counts against the limits already.
+    fn find_exclusive(&self, ask: &Ask<'_>) -> Option<(Name, Source)> {
+        let reservations = self.world.reservations.iter();
+        let own = reservations.filter(|of| of.exclusive && is_within(ask.pool, &of.pool));
+        let agents = own.flat_map(|of| &of.status.agents);
+        let agents: BTreeSet<Name> = agents.map(|agent| agent.as_str().into()).collect();
+        let found = choose(
+            self.world,
+            &self.allocator.ledger,
+            ask,
+            Some(&agents),
+            self.now_ms,
+        );
+        found.filter(|found| self.is_within_limits(ask, found))
     }
 
     /// The task is on its way, and charged for its resources and the ports that it will get. `kept` are those

@@ -141,6 +141,18 @@ impl<'a> Hunt<'a> {
         if self.victims.is_empty() {
             return Find::Coming;
         }
+        let rooms = self.rooms.iter();
+        let common =
+            rooms.filter(|(agent, _)| self.ledger.account(agent).reserved_for(&None).is_none());
+        let common = common.fold(Resources::default(), |sum, (_, room)| {
+            plus(&sum, &room.without_ports())
+        });
+        if !self
+            .rights
+            .within_limits_with_reserved(self.ledger, &common)
+        {
+            return Find::Nobody;
+        }
         // Their room may be promised to a pool that would get it first.
         let freed = self
             .victims

@@ -3,7 +3,7 @@
 //! | victim | condition |
 //! |---|---|
 //! | revocable | always |
-//! | in the unit's pool, or below it | the pool's `preemption` is `LowerPriority`, and the victim's priority is lower |
+//! | in the unit's pool, or below it | the pool's `preemption` is `LowerPriority`, and the victim's priority is lower. If the pool names no namespaces, the victim is in the unit's |
 //! | in another pool | the unit's pool is owed a guarantee, and the victim's has borrowed |
 //!
 //! Nobody is stopped for one of the same priority, and no pool loses what it is guaranteed. So a victim cannot take its
@@ -17,7 +17,7 @@ use manifests::resources::Resources;
 
 use crate::evict::{Why, is_stopping};
 use crate::fairness::Shares;
-use crate::ledger::{is_within, lineage};
+use crate::ledger::{Ledger, is_within, lineage};
 use crate::model::{Name, Pool, Task, plus};
 use crate::queue::Unit;
 use crate::world::{Rank, World};
@@ -32,6 +32,8 @@ pub(super) struct Rights<'a> {
     priority: i32,
     /// Victims in the pool may be of a lower priority.
     outranks: bool,
+    /// Priorities count only within this namespace, because anybody may use the pool.
+    confined_to: Option<Name>,
     /// The pool has less than it was promised.
     owed: bool,
     promised: Promised,
@@ -51,7 +53,10 @@ impl<'a> Rights<'a> {
     ) -> Option<Self> {
         let ranks = unit.tasks.iter().map(|task| Rank::of(task));
         let lowest = ranks.min()?;
+        let namespace = &unit.tasks.first()?.key.namespace;
+        let is_open = world.namespaces_of(&pool.name).is_none();
         lowest.firm.then(|| Self {
+            confined_to: is_open.then(|| namespace.clone()),
             world,
             shares,
             pool,
@@ -64,9 +69,22 @@ impl<'a> Rights<'a> {
 
     /// Whether the limits allow that much beside all that is promised.
     pub(super) fn within_limits(&self, amount: &Resources) -> bool {
-        let promised = self.promised.get(&self.pool.name);
-        let all = promised.map_or_else(|| amount.clone(), |promised| plus(amount, promised));
+        let all = self.with_promised(amount);
         self.shares.within_limits(&self.pool.name, &all).is_ok()
+    }
+
+    /// The same of an amount that no reservation holds, beside what reservations do.
+    pub(super) fn within_limits_with_reserved(&self, ledger: &Ledger, amount: &Resources) -> bool {
+        let (pool, all) = (&self.pool.name, self.with_promised(amount));
+        let within = self
+            .shares
+            .within_limits_with_reserved(ledger, pool, None, &all);
+        amount.is_zero() || within.is_ok()
+    }
+
+    fn with_promised(&self, amount: &Resources) -> Resources {
+        let promised = self.promised.get(&self.pool.name);
+        promised.map_or_else(|| amount.clone(), |promised| plus(amount, promised))
     }
 
     /// Whether tasks of this rank are worth a look.
@@ -87,7 +105,9 @@ impl<'a> Rights<'a> {
         let rank = Rank::of(task);
         let pool = self.payer(task)?;
         let inside = is_within(pool, &self.pool.name);
-        if !rank.firm || self.outranks && inside && rank.priority < self.priority {
+        let confined_to = self.confined_to.as_ref();
+        let comparable = inside && confined_to.is_none_or(|own| *own == task.key.namespace);
+        if !rank.firm || self.outranks && comparable && rank.priority < self.priority {
             return Some(Why::Preempted);
         }
         let borrows = || !self.shares.borrowed(pool).is_zero();

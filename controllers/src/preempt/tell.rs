@@ -10,17 +10,21 @@ use crate::queue::Unit;
 const NAMED_MAX: usize = 5;
 
 /// Why a victim is stopped: its `status.eviction.message`.
-pub(super) fn reason(unit: &Unit, why: Why) -> String {
+pub(super) fn reason(unit: &Unit, victim: &Task, why: Why) -> String {
     let Some(task) = unit.tasks.first() else {
         return why.word().to_owned();
     };
-    let of = if unit.tasks.len() > 1 {
+    let is_foreign = task.key.namespace != victim.key.namespace;
+    let of = if is_foreign {
+        task.key.describe("task", &victim.key.namespace)
+    } else if unit.tasks.len() > 1 {
         format!("task {} and its group", task.key)
     } else {
         format!("task {}", task.key)
     };
     match why {
         Why::Reclaimed => format!("stopped for {of}, whose pool needs what it is guaranteed"),
+        Why::Preempted | Why::Drained | Why::Moved if is_foreign => format!("stopped for {of}"),
         Why::Preempted | Why::Drained | Why::Moved => {
             format!("stopped for {of} (priority {})", task.priority)
         }
@@ -40,8 +44,13 @@ pub(super) fn stopped(task: &Task, why: Why, message: &str) -> Record {
 pub(super) fn waits(unit: &Unit, plan: &Plan) -> Option<Record> {
     let task = unit.tasks.first()?;
     let victims = plan.victims.iter().take(NAMED_MAX);
-    let victims =
-        victims.map(|(victim, _)| format!("{} (priority {})", victim.key, victim.priority));
+    let victims = victims.map(|(victim, _)| {
+        if victim.key.namespace == task.key.namespace {
+            format!("{} (priority {})", victim.key, victim.priority)
+        } else {
+            victim.key.describe("task", &task.key.namespace)
+        }
+    });
     let mut named = victims.collect::<Vec<_>>().join(", ");
     let more = plan.victims.len().saturating_sub(NAMED_MAX);
     if more > 0 {

@@ -28,7 +28,7 @@ impl Queue {
         let bid = unit.tasks.iter().map(|task| millionths(task.bid)).min();
         let own = framework.policy == Some(QueuePolicy::LimitedPrice);
         let affordable = |pool: &&Name| {
-            world.pools.get(*pool).is_some_and(|pool| {
+            world.usable_pool(framework, pool).is_some_and(|pool| {
                 let priced = own || pool.policy == QueuePolicy::LimitedPrice;
                 !priced || bid >= Some(millionths(pool.reserve_price))
             })

@@ -45,6 +45,8 @@ pub(super) struct Counts {
     agenda: Agenda<Mark>,
     /// All agents together have another amount than before.
     resized: bool,
+    /// Namespaces may use other pools than before.
+    access_changed: bool,
     /// Something is marked.
     dirty: bool,
     next_ms: u64,
@@ -56,6 +58,9 @@ impl Reconciler for Counts {
         reason = "no figure depends on the other kinds"
     )]
     fn observe(&mut self, change: &Change, _world: &World, _now_ms: u64) {
+        if change.alters_pool_access() {
+            (self.access_changed, self.dirty) = (true, true);
+        }
         match change {
             Change::Task(delta) => {
                 let changed = self.tallies.count(delta);
@@ -104,6 +109,12 @@ impl Reconciler for Counts {
         if std::mem::take(&mut self.resized) {
             for pool in world.pools.iter() {
                 self.agenda.mark(Mark::Pool(pool.name.clone()));
+            }
+        }
+        if std::mem::take(&mut self.access_changed) {
+            for framework in world.frameworks.iter() {
+                self.offers.ask(&framework.key);
+                self.agenda.mark(Mark::Framework(framework.key.clone()));
             }
         }
         let mut asked = self.offers.take(world.agents.len());
@@ -277,15 +288,22 @@ fn is_resized(delta: &Delta<Agent>) -> bool {
 
 fn ready(world: &World, of: &Framework, now_ms: u64) -> Condition {
     let missing = of.all_pools().find(|pool| world.pools.get(*pool).is_none());
-    let (status, reason) = match missing {
-        Some(_) => ("False", "NoPool"),
-        None => ("True", "PoolExists"),
+    let mut pools = of.all_pools();
+    let denied = pools.find_map(|pool| world.pool_denied(&of.key.namespace, pool));
+    let (status, reason, message) = match (denied, missing) {
+        (Some(denied), _) => ("False", "PoolForbidden", Some(denied.to_string())),
+        (None, Some(pool)) => (
+            "False",
+            "NoPool",
+            Some(format!("pool {pool} does not exist")),
+        ),
+        (None, None) => ("True", "PoolExists", None),
     };
     Condition {
         kind: "Ready".to_owned(),
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
-        message: missing.map(|pool| format!("pool {pool} does not exist")),
+        message,
         last_transition_time: serde_json::from_value(Value::String(ops::time(now_ms))).ok(),
     }
 }

@@ -132,14 +132,10 @@ impl Defragment {
             exclusive: false,
         };
         ledger.hold(&plan.agent, &hold, Some(held));
-        let message = format!(
-            "it moves so that task {} fits on agent {}",
-            waiting.key, plan.agent
-        );
         for one in &plan.moves {
-            let asked = self
-                .asked
-                .ask(&one.task, Why::Moved, message.clone(), now_ms);
+            let task = waiting.key.describe("task", &one.task.key.namespace);
+            let message = format!("it moves so that {task} fits on agent {}", plan.agent);
+            let asked = self.asked.ask(&one.task, Why::Moved, message, now_ms);
             tended.writes.push(asked.0);
             tended.records.push(asked.1);
         }

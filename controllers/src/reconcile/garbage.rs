@@ -39,6 +39,9 @@ pub(super) struct Garbage {
     heads: BTreeMap<Arc<Sort>, Shelf<Head>>,
     /// Uids of owners that are known to be gone; a uid never comes back.
     gone: BTreeSet<String>,
+    /// By uid, where the server does not have an owner. That says nothing of other places: anybody may name the uid of
+    /// an object of another namespace.
+    absent: BTreeMap<String, BTreeSet<Thing>>,
     /// Uids of owners outside the world that the server was asked for and has.
     alive: BTreeMap<String, Arc<Sort>>,
     /// Being asked for.
@@ -163,6 +166,7 @@ impl Garbage {
             if set.is_empty() {
                 self.dependents.remove(&owner.uid);
                 self.gone.remove(&owner.uid);
+                self.absent.remove(&owner.uid);
                 self.alive.remove(&owner.uid);
             }
         }
@@ -198,7 +202,10 @@ impl Garbage {
             };
             let usable = match there {
                 Some(false) => {
-                    self.gone.insert(uid.clone());
+                    self.absent
+                        .entry(uid.clone())
+                        .or_default()
+                        .insert(thing.clone());
                     true
                 }
                 Some(true) if !SORTS.contains(&thing.sort) => {
@@ -276,6 +283,13 @@ impl Garbage {
         let Some(thing) = self.resolve(owner, dependent) else {
             return Fate::Alive;
         };
+        if self
+            .absent
+            .get(&owner.uid)
+            .is_some_and(|places| places.contains(&thing))
+        {
+            return Fate::Gone;
+        }
         let seen = self.meta(world, &thing);
         match seen.filter(|meta| meta.uid == owner.uid) {
             Some(meta) if waits(meta) => Fate::Waits,

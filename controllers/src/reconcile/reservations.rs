@@ -4,13 +4,16 @@
 //! others are moved away within disruption budgets. One that is cut out of another takes its resources from what that one
 //! holds. One that has expired is deleted.
 //!
-//! `choice.rs` chooses the agents, `room.rs` judges one of them, `cut.rs` knows what is cut out of what.
+//! `choice.rs` chooses the agents, `room.rs` judges one of them, `cut.rs` knows what is cut out of what, and
+//! `headroom.rs` what the limits of pools allow.
 
 mod choice;
 
 mod cut;
 
 mod expiry;
+
+mod headroom;
 
 mod report;
 
@@ -21,7 +24,6 @@ use super::{Agenda, Cluster, Reconciler, Tended};
 use crate::budgets::Budgets;
 use crate::effect::Outcome;
 use crate::evict::{Why, is_stopping};
-use crate::ledger::Ledger;
 use crate::model::{Reservation, Thing};
 use crate::world::{Change, World};
 
@@ -55,7 +57,12 @@ impl Reconciler for Reservations {
         if let Change::Task(delta) = change {
             self.asked.observe(delta);
         }
-        if matches!(change, Change::Reservation(_) | Change::Agent(_)) {
+        let is_limited = matches!(change, Change::Pool(delta)
+            if delta.old.as_ref().map(|pool| &pool.limits) != delta.new.as_ref().map(|pool| &pool.limits));
+        if is_limited
+            || change.alters_pool_access()
+            || matches!(change, Change::Reservation(_) | Change::Agent(_))
+        {
             self.agenda.mark(());
         }
     }
@@ -63,8 +70,7 @@ impl Reconciler for Reservations {
     fn tend(&mut self, cluster: Cluster<'_>, now_ms: u64) -> Tended {
         let mut tended = Tended::default();
         let world = cluster.world;
-        let ledger: &Ledger = cluster.ledger;
-        let stamp = ledger.stamp();
+        let stamp = cluster.ledger.stamp();
         let bound = |r: &Reservation| r.status.phase.as_deref() == Some("Bound");
         let waiting = self.stamp != Some(stamp)
             && !world
@@ -88,7 +94,7 @@ impl Reconciler for Reservations {
                 .iter()
                 .filter_map(|reservation| expiry::next_ms(reservation, now_ms))
                 .min();
-            reconcile(world, ledger, &mut tended, now_ms);
+            reconcile(&cluster, &mut tended, now_ms);
             tended.writes.iter().for_each(|_| self.agenda.sent(()));
             self.make_way(world, &mut tended, now_ms);
         }
@@ -141,10 +147,14 @@ impl Reservations {
                 }
                 budgets.spend(task);
                 let agent = task.agent.as_deref().unwrap_or_default();
-                let why = format!(
-                    "agent {agent} is reserved for pool {} by {}",
-                    of.pool, of.key
-                );
+                let why = if of.key.namespace == task.key.namespace {
+                    format!(
+                        "agent {agent} is reserved for pool {} by {}",
+                        of.pool, of.key
+                    )
+                } else {
+                    format!("agent {agent} is held by a reservation of another namespace")
+                };
                 let (write, record) = self.asked.ask(task, Why::Moved, why, now_ms);
                 tended.writes.push(write);
                 tended.records.push(record);
@@ -158,14 +168,29 @@ impl Reservations {
 }
 
 /// The status every reservation should have and has not, and the end of those that have expired.
-fn reconcile(world: &World, ledger: &Ledger, tended: &mut Tended, now_ms: u64) {
+fn reconcile(cluster: &Cluster<'_>, tended: &mut Tended, now_ms: u64) {
+    let world = cluster.world;
+    // Of those that hold more than they may, the one that changed last gives way, not those whose limit it shares. One
+    // that is being deleted does too: a finalizer may keep it.
+    let excessive = world
+        .reservations
+        .iter()
+        .filter(|of| choice::holds_too_much(cluster, of));
+    if let Some(of) = excessive.max_by_key(|of| of.meta.version) {
+        let status = choice::bind(cluster, of, now_ms);
+        if status.agents != of.status.agents {
+            tended.records.extend(report::records(of, &status));
+            tended.writes.push(report::write(of, &status));
+            return;
+        }
+    }
     for of in world.reservations.iter().filter(|r| !r.meta.deleting) {
         if let Some((write, record)) = expiry::end(of, now_ms) {
             tended.writes.push(write);
             tended.records.push(record);
             continue;
         }
-        let status = choice::bind(world, ledger, of, now_ms);
+        let status = choice::bind(cluster, of, now_ms);
         if status == of.status {
             continue;
         }

@@ -207,8 +207,10 @@ fn records(world: &World, task: &Task) -> Vec<Record> {
         "deleted while agent {name} is not heard from: the process may still run there, and is stopped \
          when the agent is back"
     );
+    // Events about agents are kept in the namespace `default`.
+    let deleted = key.describe("task", "default");
     let of_agent = format!(
-        "task {key} was deleted while the agent is not heard from, and may still run here until it is back"
+        "{deleted} was deleted while the agent is not heard from, and may still run here until it is back"
     );
     vec![
         record("Task", &key.namespace, &key.name, &task.meta.uid, of_task),

@@ -240,14 +240,13 @@ impl<'a> Auditor<'a> {
         })
     }
 
-    /// What is claimed for a pool and for all pools below it. A pool that does not exist pays for nothing, nor
-    /// does any for a framework that does not exist.
+    /// What is claimed for a pool and for all pools below it. A pool that does not exist pays for nothing.
     fn pool(&self, above: &str) -> Sums {
         let world = &self.core.world;
         let mut sums = Sums::new();
         for ((framework, named), claimed) in &self.payers {
             let framework = world.frameworks.get(*framework);
-            let pool = framework.map(|framework| named.unwrap_or(&framework.pool));
+            let pool = named.or(framework.map(|framework| &framework.pool));
             let pool = pool.filter(|pool| world.pools.get(*pool).is_some());
             if pool.is_some_and(|pool| is_below(pool, above)) {
                 for (name, amount) in claimed {

@@ -10,13 +10,14 @@
 //! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | the stream of such a framework begins or ends; the framework is ended |
 //! | `renew SERVER` | a server renews the Lease for its streams |
 //! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | tasks are written; `replace`: for how long they wait for a silent agent, or `never` |
-//! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | what tasks ask of their place, beside the fields above; without `@`, an agent is the place |
+//! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | what tasks ask of their place, beside the fields above; without `@`, an agent is the place; `everywhere`: `apart` means all namespaces |
 //! | `group NAME framework= size= same cpus=` | the group is written; `same`: all on one agent |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | the reservation is written |
 //! | `pool NAME preempts lend defrag` | its tasks stop those of lower priority; its guarantee is lent; its tasks move so that larger ones fit |
 //! | `task NAME revocable` | the same on what others leave unused |
 //! | `budget NAME min=1 max=50% select=app:web` | a disruption budget is written |
-//! | `namespace default` | the namespace of everything here is written, so that it can be deleted |
+//! | `namespace NAME pools=a,b` | the namespace is written, confined to these pools. Objects are in `default`, unless named `NAMESPACE/NAME` |
+//! | `pool NAME namespaces=a,b` | only these namespaces may use the pool |
 //! | `delete NAME kind=agents` | an object is deleted, a task unless `kind=` says otherwise |
 //! | `run NAME`, `finish NAME`, `fail NAME`, `killed NAME` | the agent reports the task |
 //! | `accept AGENT tasks=a,b cpus= refuse=5 pool=p all by=e`, `decline AGENT refuse=5` | the agent's offer is answered; `pool`: the one for this pool, `all`: with all like it, `by`: by a framework that it is shared with |
@@ -35,6 +36,7 @@ use serde_json::{Value, json};
 use super::budget::budget;
 use super::fields::{Fields, number, value};
 use super::mesos::News;
+use super::pools::{namespace, pool};
 use super::problem::{Error, Problem};
 use super::view::View;
 use super::wishes::{taints, wishes};
@@ -42,7 +44,7 @@ use crate::model::Key;
 use crate::ops;
 use crate::world::SORTS;
 
-/// The namespace of everything that has one.
+/// The namespace of names that are not written as `NAMESPACE/NAME`.
 const NAMESPACE: &str = "default";
 
 /// How long an agent was silent that `silence` names.
@@ -129,7 +131,7 @@ fn command(word: &str, name: Option<&str>, mut fields: Fields<'_>) -> Result<Com
             resource: "poddisruptionbudgets",
             objects: vec![budget(NAMESPACE, name, from)?],
         },
-        "namespace" => namespace(name),
+        "namespace" => namespace(name, from),
         "delete" => {
             let resource = from.text("kind").unwrap_or("tasks");
             Command::Delete(resource.to_owned(), key(resource, name))
@@ -174,12 +176,12 @@ fn names(list: &str) -> Vec<String> {
 fn key(resource: &str, name: &str) -> Key {
     let mut sorts = SORTS.iter().filter(|sort| sort.plural == resource);
     let global = sorts.any(|sort| !sort.namespaced);
-    Key::new(if global { "" } else { NAMESPACE }, name)
+    Key::parse(name).unwrap_or_else(|| Key::new(if global { "" } else { NAMESPACE }, name))
 }
 
 fn object(resource: &str, kind: &str, name: &str, spec: &Value) -> Value {
-    let mut metadata = json!({ "name": name });
     let key = key(resource, name);
+    let mut metadata = json!({ "name": &*key.name });
     if !key.namespace.is_empty() {
         metadata["namespace"] = (*key.namespace).into();
     }
@@ -189,33 +191,6 @@ fn object(resource: &str, kind: &str, name: &str, spec: &Value) -> Value {
 fn write(resource: &'static str, kind: &str, name: &str, spec: &Value) -> Command {
     let objects = vec![object(resource, kind, name, spec)];
     Command::Write { resource, objects }
-}
-
-/// Of its finalizers, the model of the server knows those of the metadata alone.
-fn namespace(name: &str) -> Command {
-    let metadata = json!({ "name": name, "finalizers": ["kubernetes"] });
-    Command::Write {
-        resource: "namespaces",
-        objects: vec![json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata })],
-    }
-}
-
-fn pool(from: &mut Fields<'_>) -> Result<Value, Problem> {
-    Ok(json!({
-        "weight": from.number("weight", 1.0)?,
-        "priority": from.number("priority", 0)?,
-        "policy": from.text("policy").unwrap_or("Fifo"),
-        "ageing": from.text("ageing"),
-        "reservePrice": from.text("reserve").map(number::<f64>).transpose()?,
-        "preemption": if from.flag("preempts") { "LowerPriority" } else { "Never" },
-        "placement": from.text("placement").unwrap_or("Spread"),
-        "defragment": from.flag("defrag"),
-        "quota": {
-            "lend": from.flag("lend"),
-            "limits": from.amounts("limits")?,
-            "guarantees": from.amounts("guarantees")?,
-        },
-    }))
 }
 
 fn agent(name: &str, from: &mut Fields<'_>) -> Result<Command, Problem> {

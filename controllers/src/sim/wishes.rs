@@ -24,7 +24,10 @@ pub(super) fn wishes(from: &mut Fields<'_>, spec: &mut Value) -> Result<Value, P
     let own = from.text("label").map(labels).transpose()?;
     let own = own.unwrap_or_else(|| json!({}));
     let near = from.text("near").map(company).transpose()?;
-    let apart = from.text("apart").map(company).transpose()?;
+    let mut apart = from.text("apart").map(company).transpose()?;
+    if let Some(apart) = apart.as_mut().filter(|_| from.flag("everywhere")) {
+        apart["requiredDuringSchedulingIgnoredDuringExecution"][0]["namespaceSelector"] = json!({});
+    }
     if near.is_some() || apart.is_some() {
         spec["affinity"] = json!({ "podAffinity": near, "podAntiAffinity": apart });
     }

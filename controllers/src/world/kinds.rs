@@ -11,6 +11,7 @@ use kube::Resource;
 use serde_json::{Error, Value};
 
 use super::index::Index;
+use super::pool_access::Confinements;
 use super::ranks::Ranks;
 use super::{Delta, Seen, Shelf, Stopping};
 use crate::model::{
@@ -67,6 +68,7 @@ macro_rules! make {
             )*
             pub(super) index: Index,
             pub(super) ranks: Ranks,
+            pub(super) confinements: Confinements,
             /// Tasks whose stop was decided and is not seen yet.
             pub(crate) stopping: Stopping,
             shapes: Shapes,

@@ -22,6 +22,7 @@ mod refusals;
 mod reservations;
 mod rules;
 mod stories;
+mod tenants;
 mod why;
 
 /// Plays a scenario and compares what it shows, blank lines and indentation aside.

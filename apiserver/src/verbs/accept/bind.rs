@@ -29,8 +29,6 @@ pub struct Accepted<'a> {
     pub offer: &'a Value,
     /// The offers that are accepted with it.
     pub further: &'a [Arc<Value>],
-    /// The pool that the tasks have to name; none if it is their framework's first.
-    pub charged: Option<Value>,
     /// Executors that run on the agent already.
     pub executors: BTreeSet<String>,
 }
@@ -278,7 +276,7 @@ fn staged(candidate: Candidate, taken: &Taken, accepted: &Accepted<'_>, now: Tim
     let seat = Seat {
         agent: &offered["agent"],
         reservation: offered.get("reservation").filter(|name| !name.is_null()),
-        pool: accepted.charged.as_ref(),
+        pool: offered.get("pool"),
         reason: "OfferAccepted",
         taken,
     };
@@ -312,7 +310,6 @@ mod tests {
         let accepted = Accepted {
             offer,
             further: &[],
-            charged: None,
             executors: BTreeSet::new(),
         };
         bind(&accepted, tasks, &Acceptance::default(), now())

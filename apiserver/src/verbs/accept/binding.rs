@@ -29,7 +29,7 @@ struct Binding {
     _kind: Option<String>,
     /// Where the task is to run.
     agent: Value,
-    /// The pool that is charged, if it is not the framework's first.
+    /// The pool that is charged; without it, the framework's first.
     #[serde(default)]
     pool: Option<Value>,
     /// The reservation whose resources it uses.

@@ -153,7 +153,6 @@ mod tests {
         let accepted = Accepted {
             offer: &offer("o", "a1", "1-2"),
             further,
-            charged: Some("b".into()),
             executors: BTreeSet::from(["e9".to_owned()]),
         };
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
@@ -234,7 +233,6 @@ mod tests {
             let accepted = Accepted {
                 offer: &offer("o", "a1", "100-110"),
                 further: &[],
-                charged: None,
                 executors: BTreeSet::new(),
             };
             let now = "2026-01-01T00:00:00Z".parse().unwrap();

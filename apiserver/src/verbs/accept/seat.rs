@@ -17,7 +17,7 @@ pub struct Seat<'a> {
     pub agent: &'a Value,
     /// The reservation whose resources it uses, if any.
     pub reservation: Option<&'a Value>,
-    /// The pool that is charged, if it is not the framework's first.
+    /// The pool that is charged. The task names it, so that the charge outlasts its framework.
     pub pool: Option<&'a Value>,
     /// Why it is bound, as the condition `Scheduled` has it.
     pub reason: &'static str,

@@ -41,7 +41,7 @@ impl Tally {
 pub(super) struct Tallies {
     /// By framework and by the pool that is charged; `None`: the framework's first.
     frameworks: BTreeMap<Key, BTreeMap<Option<Name>, Tally>>,
-    /// The first pool of each framework that exists. Tasks of others count for no pool.
+    /// The first pool of each framework that exists. Tasks of others count for the pool that they name.
     homes: BTreeMap<Key, Name>,
     /// Each pool with all below it.
     pools: BTreeMap<Name, Tally>,
@@ -152,8 +152,7 @@ impl Tallies {
     }
 
     fn payer(&self, framework: &Key, named: Option<&Name>) -> Option<Name> {
-        let home = self.homes.get(framework)?;
-        Some(named.unwrap_or(home).clone())
+        named.or_else(|| self.homes.get(framework)).cloned()
     }
 
     fn shift(&mut self, framework: &Key, named: Option<&Name>, by: Tally) {
@@ -239,6 +238,8 @@ mod tests {
         tallies.shift(&f, None, one.times(-1));
         assert_eq!(figures(&tallies), [Tally::default(), Tally::default(), one]);
         tallies.settle(&f, None);
+        assert_eq!(tallies.pool("b"), one, "it outlasts the framework");
+        tallies.shift(&f, Some(&"b".into()), one.times(-1));
         assert!(tallies.pools.is_empty());
     }
 }

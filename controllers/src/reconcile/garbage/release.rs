@@ -103,10 +103,20 @@ impl Garbage {
                 writes.extend(operation.map(|operation| write(thing, operation)));
             } else if let Some(finalizer) = foreign(&dependent) {
                 let (kind, name) = (&one.sort.kind, &one.key.name);
-                let text = format!(
-                    "waits for {kind} {name}, which the finalizer {finalizer} keeps: whoever set it has to \
-                     take it off"
-                );
+                // Events about an owner without a namespace are kept in `default`.
+                let is_near =
+                    thing.sort.namespaced || ["", "default"].contains(&&*one.key.namespace);
+                let text = if is_near {
+                    format!(
+                        "waits for {kind} {name}, which the finalizer {finalizer} keeps: whoever set it has to \
+                         take it off"
+                    )
+                } else {
+                    format!(
+                        "waits for a {kind} of another namespace (uid {}), which a finalizer keeps",
+                        dependent.uid
+                    )
+                };
                 self.told.news.insert(thing.clone(), text);
             }
         }
@@ -114,11 +124,16 @@ impl Garbage {
     }
 
     fn orphan(&self, world: &World, thing: &Thing, meta: &Meta) -> Vec<Write> {
-        let Some(dependents) = self.dependents.get(&meta.uid) else {
+        // An object of another namespace that names this uid is no dependent.
+        let is_near =
+            |one: &&Thing| !thing.sort.namespaced || one.key.namespace == thing.key.namespace;
+        let dependents = self.dependents.get(&meta.uid).into_iter().flatten();
+        let mut dependents = dependents.filter(is_near).peekable();
+        if dependents.peek().is_none() {
             let free = writes::unfinalize(thing, meta, ORPHAN_FINALIZER);
             return vec![write(thing, free)];
-        };
-        let each = dependents.iter().filter_map(|one| {
+        }
+        let each = dependents.filter_map(|one| {
             let dependent = self.meta(world, one)?;
             Some(writes::set_free(one, dependent, &[&meta.uid]))
         });

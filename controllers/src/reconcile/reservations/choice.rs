@@ -3,10 +3,12 @@
 use manifests::kinds::ReservationStatus;
 
 use super::cut::Origin;
+use super::headroom::Headroom;
 use super::report::describe;
 use super::room::{self, Lack, Obstacle};
 use crate::ledger::Ledger;
 use crate::model::{Name, Reservation};
+use crate::reconcile::Cluster;
 use crate::world::World;
 
 /// Where a reservation is to hold, and what is in the way.
@@ -26,12 +28,8 @@ pub(super) struct Choice {
 
 /// Agents that were chosen stay as long as they hold what is asked for now. One without the room
 /// makes way for another, unless the reservation is used there.
-pub(super) fn bind(
-    world: &World,
-    ledger: &Ledger,
-    of: &Reservation,
-    now_ms: u64,
-) -> ReservationStatus {
+pub(super) fn bind(cluster: &Cluster<'_>, of: &Reservation, now_ms: u64) -> ReservationStatus {
+    let (world, ledger) = (cluster.world, &*cluster.ledger);
     let origin = match Origin::of(world, of) {
         Ok(origin) => origin,
         Err(why) => {
@@ -44,6 +42,8 @@ pub(super) fn bind(
     };
     let (mut choice, spare) = keep(world, ledger, of, &origin);
     choice.shrink(of.count, |agent| is_used(ledger, of, agent));
+    let mut headroom = Headroom::new(cluster, of);
+    choice.limit(&mut headroom);
     for agent in world.agents.iter() {
         if choice.agents.len() >= of.count {
             break;
@@ -51,20 +51,32 @@ pub(super) fn bind(
         if of.status.agents.iter().any(|known| **known == *agent.name) {
             continue;
         }
-        match room::suits(world, ledger, of, &origin, agent) {
+        match room::suits(world, ledger, of, &origin, agent)
+            .and_then(|()| headroom.admit(&agent.name))
+        {
             Ok(()) => choice.agents.push(agent.name.to_string()),
             Err(why) => choice.refused.push((agent.name.clone(), why)),
         }
     }
     for (agent, why) in spare {
         if choice.agents.len() < of.count {
-            choice.take(&agent, why);
+            choice.take_within(&mut headroom, &agent, why);
         }
     }
     if of.exclusive && of.drain {
-        choice.clear_out(world, ledger, of);
+        choice.clear_out(world, ledger, of, &mut headroom);
     }
     describe(of, &choice, now_ms)
+}
+
+/// True if it holds agents for a pool that it may not use, or beyond a limit.
+pub(super) fn holds_too_much(cluster: &Cluster<'_>, of: &Reservation) -> bool {
+    if of.status.agents.is_empty() {
+        return false;
+    }
+    let mut headroom = Headroom::new(cluster, of);
+    let mut agents = of.status.agents.iter();
+    Origin::of(cluster.world, of).is_err() || agents.any(|agent| headroom.admit(agent).is_err())
 }
 
 /// Those of the agents chosen before that stay, and those that may stay if there is no better one.
@@ -101,6 +113,27 @@ impl Choice {
         self.lacking.push((agent.clone(), why));
     }
 
+    /// The same, if the limits allow it.
+    fn take_within(&mut self, headroom: &mut Headroom<'_>, agent: &Name, why: Obstacle) {
+        match headroom.admit(agent) {
+            Ok(()) => self.take(agent, why),
+            Err(limit) => self.refused.push((agent.clone(), limit)),
+        }
+    }
+
+    /// Releases the agents that the limits do not allow.
+    fn limit(&mut self, headroom: &mut Headroom<'_>) {
+        for agent in std::mem::take(&mut self.agents) {
+            match headroom.admit(&agent) {
+                Ok(()) => self.agents.push(agent),
+                Err(limit) => {
+                    self.lacking.retain(|(lacking, _)| **lacking != *agent);
+                    self.refused.push((agent.as_str().into(), limit));
+                }
+            }
+        }
+    }
+
     /// Lets go of the agents beyond `count`, those in use last.
     fn shrink(&mut self, count: usize, is_used: impl Fn(&Name) -> bool) {
         if self.agents.len() > count {
@@ -114,7 +147,13 @@ impl Choice {
     }
 
     /// Chooses agents from which others can be moved away, those with the fewest of them first.
-    fn clear_out(&mut self, world: &World, ledger: &Ledger, of: &Reservation) {
+    fn clear_out(
+        &mut self,
+        world: &World,
+        ledger: &Ledger,
+        of: &Reservation,
+        headroom: &mut Headroom<'_>,
+    ) {
         let missing = of.count.saturating_sub(self.agents.len());
         if missing == 0 {
             return;
@@ -128,8 +167,15 @@ impl Choice {
             })
             .collect();
         movable.sort_unstable();
-        movable.truncate(missing);
-        let mut places: Vec<usize> = movable.into_iter().map(|(_, at)| at).collect();
+        let mut places = Vec::new();
+        for (_, at) in movable {
+            let refused = self.refused.get_mut(at).filter(|_| places.len() < missing);
+            let Some((agent, why)) = refused else { break };
+            match headroom.admit(agent) {
+                Ok(()) => places.push(at),
+                Err(limit) => *why = limit,
+            }
+        }
         // From the back, so that the places of the others stay.
         places.sort_unstable_by(|a, b| b.cmp(a));
         for at in places {

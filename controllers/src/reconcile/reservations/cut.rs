@@ -25,6 +25,10 @@ impl<'a> Origin<'a> {
     /// # Errors
     /// Why it can hold none, in a sentence.
     pub(super) fn of(world: &'a World, of: &Reservation) -> Result<Self, String> {
+        let namespace = &of.key.namespace;
+        if let Some(denied) = world.pool_denied(namespace, &of.pool) {
+            return Err(denied.to_string());
+        }
         let Some(from) = &of.from else {
             return Ok(Self::Common);
         };
@@ -33,19 +37,29 @@ impl<'a> Origin<'a> {
                 "it cannot be cut out of itself: `from` names another reservation".to_owned(),
             );
         }
+        let named = from.describe("reservation", namespace);
         let Some(outer) = world.reservations.get(from) else {
-            return Err(format!("there is no reservation {from} to cut it out of"));
+            return Err(if from.namespace == *namespace {
+                format!("there is no {named} to cut it out of")
+            } else {
+                "the reservation that `from` names does not exist".to_owned()
+            });
         };
+        if world.pool_denied(namespace, &outer.pool).is_some() {
+            return Err(format!(
+                "{named} holds for a pool that this namespace may not use"
+            ));
+        }
         if !is_within(&of.pool, &outer.pool) {
             return Err(format!(
-                "pool {} is not below pool {}, for which reservation {from} holds",
+                "pool {} is not below pool {}, for which {named} holds",
                 of.pool, outer.pool
             ));
         }
         let shorts = of.resources.fits_in(&outer.resources).err();
         match shorts.as_ref().and_then(|shorts| shorts.first()) {
             Some(short) => Err(format!(
-                "needs {} {}, and reservation {from} holds {} on each agent",
+                "needs {} {}, and {named} holds {} on each agent",
                 short.need, short.resource, short.have
             )),
             None => Ok(Self::Cut(outer)),

@@ -31,8 +31,13 @@ pub(super) fn describe(of: &Reservation, choice: &Choice, now_ms: u64) -> Reserv
     } else {
         "Pending"
     };
-    let message =
-        (phase != "Bound").then(|| format!("{bound} of {} agents: {}", of.count, why(choice)));
+    let message = (phase != "Bound").then(|| {
+        format!(
+            "{bound} of {} agents: {}",
+            of.count,
+            why(choice, &of.key.namespace)
+        )
+    });
     let mut conditions = of.status.conditions.clone();
     let wanted = Condition {
         kind: "Bound".to_owned(),
@@ -52,7 +57,7 @@ pub(super) fn describe(of: &Reservation, choice: &Choice, now_ms: u64) -> Reserv
     }
 }
 
-fn why(choice: &Choice) -> String {
+fn why(choice: &Choice, namespace: &str) -> String {
     if let Some(never) = &choice.never {
         return never.clone();
     }
@@ -61,12 +66,13 @@ fn why(choice: &Choice) -> String {
         return "there are no other agents".to_owned();
     }
     if reasons.len() <= NAMED {
-        let one = |(agent, why): &&(Name, Obstacle)| format!("agent {agent} {why}");
+        let one =
+            |(agent, why): &&(Name, Obstacle)| format!("agent {agent} {}", why.text(namespace));
         return reasons.iter().map(one).collect::<Vec<_>>().join("; ");
     }
     let mut groups: BTreeMap<&str, (usize, String)> = BTreeMap::new();
     for (agent, why) in reasons {
-        let example = || (0, format!("agent {agent} {why}"));
+        let example = || (0, format!("agent {agent} {}", why.text(namespace)));
         groups.entry(why.of_many()).or_insert_with(example).0 += 1;
     }
     let mut groups: Vec<(usize, &str, String)> = groups

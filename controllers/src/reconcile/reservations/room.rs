@@ -1,12 +1,12 @@
 //! Whether one agent can hold a reservation, and what is in the way.
 
-use std::fmt;
 use std::sync::Arc;
 
 use manifests::kinds::AgentPhase;
-use manifests::resources::{Resources, Short};
+use manifests::resources::{Resources, Short, amount_text};
 
 use super::cut::Origin;
+use crate::fairness::LimitHit;
 use crate::ledger::{Account, Ledger, is_within};
 use crate::model::{Agent, Key, Name, Reservation, Task, plus};
 use crate::reconcile::asked::moves;
@@ -28,7 +28,7 @@ pub(super) enum Obstacle {
     /// Another reservation has it whole.
     Held(Key),
     /// The reservation would not be alone.
-    Shared(Key, Name),
+    Shared(Key),
     /// Offers of it stand.
     Offered,
     /// A task of another pool is there.
@@ -41,6 +41,8 @@ pub(super) enum Obstacle {
     Outside(Key),
     /// That one has too little left there.
     Cut(Key, Short),
+    /// With it, a pool would have more than its limit.
+    Limit(LimitHit),
 }
 
 impl Obstacle {
@@ -60,35 +62,45 @@ impl Obstacle {
             Self::Short(_) => "have too little free",
             Self::Outside(_) => "are not held by the reservation out of which this one is cut",
             Self::Cut(..) => "have too little left of the reservation out of which this one is cut",
+            Self::Limit(_) => "would exceed the limit of a pool",
         }
     }
-}
 
-/// What follows the agent's name.
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// What follows the agent's name in a message that is read in `namespace`.
+    pub(super) fn text(&self, namespace: &str) -> String {
+        let reservation = |key: &Key| key.describe("reservation", namespace);
         match self {
-            Self::Silent => f.write_str("is not heard from"),
-            Self::NotReady => f.write_str("is not ready"),
-            Self::Cordoned => f.write_str("is cordoned"),
-            Self::Pressed => f.write_str("has a disk that is nearly full"),
-            Self::Attribute(name, value) => write!(f, "has not the attribute {name}={value}"),
-            Self::Held(other) => write!(f, "is held by reservation {other}"),
-            // Not a Reservation: the agent's own flag, or room that is kept for a task.
-            Self::Shared(other, pool) if other.namespace.is_empty() => {
-                write!(f, "keeps resources for pool {pool}")
+            Self::Silent => "is not heard from".to_owned(),
+            Self::NotReady => "is not ready".to_owned(),
+            Self::Cordoned => "is cordoned".to_owned(),
+            Self::Pressed => "has a disk that is nearly full".to_owned(),
+            Self::Attribute(name, value) => format!("has not the attribute {name}={value}"),
+            Self::Held(other) | Self::Shared(other) if other.namespace.is_empty() => {
+                // Not a Reservation: the agent's own flag, or capacity that is kept for a task.
+                "keeps resources for a pool".to_owned()
             }
-            Self::Shared(other, _) => write!(f, "is shared with reservation {other}"),
-            Self::Offered => f.write_str("has offers standing"),
-            Self::Runs(task) => write!(f, "still runs task {task}"),
-            Self::Small(s) => write!(f, "needs {} {}, {} in all", s.need, s.resource, s.have),
-            Self::Short(short) => write!(f, "{short}"),
-            Self::Outside(outer) => write!(f, "is not held by reservation {outer}"),
-            Self::Cut(outer, s) => write!(
-                f,
-                "needs {} {}, of which reservation {outer} has {} left there",
-                s.need, s.resource, s.have
+            Self::Held(other) => format!("is held by {}", reservation(other)),
+            Self::Shared(other) => format!("is shared with {}", reservation(other)),
+            Self::Offered => "has offers standing".to_owned(),
+            Self::Runs(task) => format!("still runs {}", task.describe("task", namespace)),
+            Self::Small(s) => format!("needs {} {}, {} in all", s.need, s.resource, s.have),
+            Self::Short(short) => short.to_string(),
+            Self::Outside(outer) => format!("is not held by {}", reservation(outer)),
+            Self::Cut(outer, s) => format!(
+                "needs {} {}, of which {} has {} left there",
+                s.need,
+                s.resource,
+                reservation(outer),
+                s.have
             ),
+            Self::Limit(hit) => {
+                let [more, has, limit] =
+                    [hit.more, hit.has, hit.limit].map(|amount| amount_text(&hit.resource, amount));
+                format!(
+                    "would add {more} {} to pool {}, which uses or reserves {has} of its limit of {limit}",
+                    hit.resource, hit.pool
+                )
+            }
         }
     }
 }
@@ -224,7 +236,7 @@ fn sole(account: &Account, of: &Reservation) -> Result<(), Obstacle> {
     let mut holds = account.holds().iter();
     let other = holds.find(|(key, _)| **key != of.key && Some(*key) != of.from.as_ref());
     match other {
-        Some((other, held)) => Err(Obstacle::Shared(other.clone(), held.pool.clone())),
+        Some((other, _)) => Err(Obstacle::Shared(other.clone())),
         None => Ok(()),
     }
 }

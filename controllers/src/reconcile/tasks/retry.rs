@@ -23,7 +23,7 @@ pub(super) fn retry(task: &Task, now_ms: u64) -> Option<Vec<Operation>> {
         .collect();
     let mut metadata = ops::guarded(task);
     metadata["finalizers"] = json!(finalizers);
-    let spec = json!({ "agent": Value::Null, "reservation": Value::Null });
+    let spec = json!({ "agent": Value::Null, "reservation": Value::Null, "pool": Value::Null });
     let release = ops::patch(
         "tasks",
         &task.key,

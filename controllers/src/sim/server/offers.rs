@@ -23,7 +23,7 @@ impl Server {
         let mut stored = self.open(key)?;
         let offer = taken_by(&stored, &body["framework"])?;
         let all = self.join(key, &offer, body)?;
-        let (charged, mut left) = (self.charged(key, &offer), all.clone());
+        let (charged, mut left) = (offer["spec"]["pool"].clone(), all.clone());
         let mut launched = Vec::new();
         let all_wanted = body["tasks"].as_array().into_iter().flatten();
         let tasks = all_wanted
@@ -104,15 +104,6 @@ impl Server {
             self.store("offers", &other, part)?;
         }
         Ok(all)
-    }
-
-    /// The pool that a task names which is launched with the offer: none for its framework's first.
-    fn charged(&self, key: &Key, offer: &Value) -> Value {
-        let pool = &offer["spec"]["pool"];
-        let first = self.framework(key, offer).map(|of| &of["spec"]["pool"]);
-        first
-            .filter(|first| *first != pool)
-            .map_or(Value::Null, |_| pool.clone())
     }
 
     fn framework(&self, key: &Key, offer: &Value) -> Option<&Value> {

@@ -1,0 +1,245 @@
+//! Which namespace may use which pool: `spec.namespaces` of pools, and the annotation that confines a namespace.
+//!
+//! Only what a write names for the first time is checked, so that an object whose pool was closed later can still be
+//! changed and deleted. The controllers give such an object nothing.
+
+use manifests::kinds::pool::POOLS_ANNOTATION;
+use manifests::kinds::{GROUP, ReservationSpec, VERSION};
+use manifests::names;
+use objects::registry::Special;
+use objects::status::{Cause, Failure};
+use objects::user::Attributes;
+use objects::{keys, metadata};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::authorize::is_all_powerful;
+use crate::world::World;
+use crate::write::{Context, Write};
+
+/// The pools that a Framework or a Reservation names.
+#[derive(Debug, Default, Deserialize)]
+struct NamedPools {
+    pool: String,
+    #[serde(default)]
+    pools: Vec<String>,
+}
+
+/// The namespaces that a ResourcePool names.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+struct NamedNamespaces {
+    #[serde(default)]
+    namespaces: Vec<String>,
+}
+
+/// Checks a Namespace, ResourcePool, Framework or Reservation that is created, or replaces `old`.
+///
+/// # Errors
+/// 403 for a pool that the namespace may not use, or a missing permission. 422 for names that cannot be.
+pub fn check(
+    world: &mut World,
+    write: &Write,
+    context: &Context<'_>,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<(), Failure> {
+    let resource = &write.resource;
+    let name = metadata::text(object, "name");
+    let namespace = write.namespace.as_deref().unwrap_or_default();
+    let (causes, allowed) = match (resource.group == GROUP).then_some(&*resource.kind) {
+        None if resource.special == Special::Namespace => (
+            annotation_causes(object, old),
+            check_confinement(context, object, old),
+        ),
+        Some("ResourcePool") => (namespaces_causes(object, old), Ok(())),
+        Some("Framework") => (Vec::new(), check_pools(world, namespace, object, old)),
+        Some("Reservation") => (
+            Vec::new(),
+            check_pools(world, namespace, object, old)
+                .and_then(|()| check_reservation(world, context, namespace, object, old)),
+        ),
+        Some(_) | None => return Ok(()),
+    };
+    allowed.map_err(|text| Failure::forbidden(&resource.gr(), name, &text))?;
+    if causes.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::invalid(
+        &resource.group,
+        &resource.kind,
+        name,
+        causes,
+    ))
+}
+
+fn spec<T: DeserializeOwned>(object: &Value) -> Option<T> {
+    T::deserialize(&object["spec"]).ok()
+}
+
+fn annotation(namespace: &Value) -> Option<&str> {
+    namespace["metadata"]["annotations"][POOLS_ANNOTATION].as_str()
+}
+
+fn annotation_causes(object: &Value, old: Option<&Value>) -> Vec<Cause> {
+    let new = annotation(object).filter(|new| old.and_then(annotation) != Some(*new));
+    let is_name = |pool: &str| {
+        pool.trim()
+            .split('.')
+            .all(|level| names::dns_label(level).is_none())
+    };
+    let bad = new.filter(|new| !new.split(',').all(is_name));
+    let cause = bad.map(|bad| {
+        let field = format!("metadata.annotations[{POOLS_ANNOTATION}]");
+        let text = "write names of pools with commas between them, e.g. \"eng.batch,shared\", or remove the annotation";
+        Cause::invalid(field, &json!(bad), text)
+    });
+    cause.into_iter().collect()
+}
+
+fn namespaces_causes(object: &Value, old: Option<&Value>) -> Vec<Cause> {
+    let new: NamedNamespaces = spec(object).unwrap_or_default();
+    if old.and_then(spec::<NamedNamespaces>).as_ref() == Some(&new) {
+        return Vec::new();
+    }
+    let causes = new.namespaces.iter().enumerate().filter_map(|(n, name)| {
+        let problem = names::dns_label(name)?;
+        Some(Cause::invalid(
+            format!("spec.namespaces[{n}]"),
+            &json!(name),
+            &problem,
+        ))
+    });
+    causes.collect()
+}
+
+/// A RoleBinding may grant writes to its own Namespace object, so the annotation takes a cluster-wide permission.
+fn check_confinement(
+    context: &Context<'_>,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<(), String> {
+    let may = |verb: &str| {
+        let asked = Attributes {
+            verb: verb.to_owned(),
+            version: "v1".to_owned(),
+            resource: "namespaces".to_owned(),
+            name: metadata::text(object, "name").to_owned(),
+            ..Attributes::default()
+        };
+        is_allowed(context, &asked)
+    };
+    if old.is_none_or(|old| annotation(old) == annotation(object)) || may("patch") || may("update")
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "user {:?} may not change the annotation {POOLS_ANNOTATION}: that needs the verb patch on namespaces from a \
+         ClusterRoleBinding; ask an administrator",
+        context.user.name
+    ))
+}
+
+fn check_pools(
+    world: &mut World,
+    namespace: &str,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<(), String> {
+    let named = |object: &Value| {
+        let NamedPools { pool, mut pools } = spec(object).unwrap_or_default();
+        pools.insert(0, pool);
+        pools
+    };
+    let known = old.map(named).unwrap_or_default();
+    let mut new = named(object)
+        .into_iter()
+        .filter(|pool| !known.contains(pool));
+    new.try_for_each(|pool| check_pool(world, namespace, &pool))
+}
+
+/// Checks that the namespace may use the pool, which need not exist.
+fn check_pool(world: &mut World, namespace: &str, pool: &str) -> Result<(), String> {
+    let lineage = || std::iter::successors(Some(pool), |name| Some(name.rsplit_once('.')?.0));
+    let own = world.read(&keys::object("", "namespaces", None, namespace));
+    if let Some(allowed) = own.as_deref().and_then(annotation)
+        && !allowed
+            .split(',')
+            .any(|one| lineage().any(|above| above == one.trim()))
+    {
+        return Err(format!(
+            "namespace {namespace:?} may not use pool {pool:?}: it is confined to {allowed:?} and the pools below; \
+             name one of those, or ask an administrator to extend its annotation {POOLS_ANNOTATION}"
+        ));
+    }
+    let nearest = lineage().find_map(|above| {
+        let stored = world.read(&keys::object(GROUP, "resourcepools", None, above))?;
+        let NamedNamespaces { namespaces } = spec(&stored)?;
+        (!namespaces.is_empty()).then_some((above, namespaces))
+    });
+    match nearest {
+        Some((above, namespaces)) if !namespaces.iter().any(|one| one == namespace) => {
+            Err(format!(
+                "namespace {namespace:?} may not use pool {pool:?}: name another pool, or ask an administrator to add the \
+             namespace to spec.namespaces of pool {above:?}"
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn check_reservation(
+    world: &mut World,
+    context: &Context<'_>,
+    namespace: &str,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<(), String> {
+    let before = old.and_then(spec::<ReservationSpec>);
+    let Some(new) = spec::<ReservationSpec>(object).filter(|new| before.as_ref() != Some(new))
+    else {
+        return Ok(());
+    };
+    // Any change of the spec may choose other agents.
+    if new.drain && !is_allowed(context, &patch("agents", "", "")) {
+        return Err(format!(
+            "spec.drain stops the tasks of others, and user {:?} may not drain agents (the verb patch on agents of \
+             {GROUP}): leave spec.drain out, or ask an administrator",
+            context.user.name
+        ));
+    }
+    let Some(from) = &new.from else { return Ok(()) };
+    let (home, name) = from.split_once('/').unwrap_or((namespace, from));
+    // Checked before the other reservation is read, so that the response does not reveal whether it exists.
+    if home != namespace && !is_allowed(context, &patch("reservations", home, name)) {
+        return Err(format!(
+            "spec.from takes resources from a reservation of another namespace, which user {:?} may not patch: name \
+             one of this namespace, or ask an administrator",
+            context.user.name
+        ));
+    }
+    if before.is_some_and(|before| before.from == new.from) {
+        return Ok(());
+    }
+    let outer = world.read(&keys::object(GROUP, "reservations", Some(home), name));
+    let Some(outer) = outer.as_deref().and_then(spec::<NamedPools>) else {
+        return Ok(());
+    };
+    check_pool(world, namespace, &outer.pool).map_err(|text| format!("spec.from: {text}"))
+}
+
+fn patch(resource: &str, namespace: &str, name: &str) -> Attributes {
+    Attributes {
+        verb: "patch".to_owned(),
+        group: GROUP.to_owned(),
+        version: VERSION.to_owned(),
+        resource: resource.to_owned(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        ..Attributes::default()
+    }
+}
+
+fn is_allowed(context: &Context<'_>, asked: &Attributes) -> bool {
+    is_all_powerful(context.user) || context.authorizer.why(context.user, asked).is_some()
+}

@@ -1,0 +1,41 @@
+//! The lines `pool` and `namespace`.
+
+use manifests::kinds::pool::POOLS_ANNOTATION;
+use serde_json::{Value, json};
+
+use super::fields::{Fields, number};
+use super::problem::Problem;
+use super::script::Command;
+
+/// Of its finalizers, the model of the server knows those of the metadata alone.
+pub(super) fn namespace(name: &str, from: &mut Fields<'_>) -> Command {
+    let mut metadata = json!({ "name": name, "finalizers": ["kubernetes"] });
+    if let Some(pools) = from.text("pools") {
+        metadata["annotations"] = json!({ POOLS_ANNOTATION: pools });
+    }
+    Command::Write {
+        resource: "namespaces",
+        objects: vec![json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata })],
+    }
+}
+
+pub(super) fn pool(from: &mut Fields<'_>) -> Result<Value, Problem> {
+    let namespaces = from.text("namespaces").into_iter();
+    let namespaces: Vec<&str> = namespaces.flat_map(|list| list.split(',')).collect();
+    Ok(json!({
+        "namespaces": namespaces,
+        "weight": from.number("weight", 1.0)?,
+        "priority": from.number("priority", 0)?,
+        "policy": from.text("policy").unwrap_or("Fifo"),
+        "ageing": from.text("ageing"),
+        "reservePrice": from.text("reserve").map(number::<f64>).transpose()?,
+        "preemption": if from.flag("preempts") { "LowerPriority" } else { "Never" },
+        "placement": from.text("placement").unwrap_or("Spread"),
+        "defragment": from.flag("defrag"),
+        "quota": {
+            "lend": from.flag("lend"),
+            "limits": from.amounts("limits")?,
+            "guarantees": from.amounts("guarantees")?,
+        },
+    }))
+}
