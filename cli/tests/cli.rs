@@ -24,6 +24,7 @@ const COMMANDS: &[&str] = &[
     "run",
     "apply",
     "create",
+    "create tenant",
     "get",
     "describe",
     "why",

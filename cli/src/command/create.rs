@@ -1,5 +1,7 @@
 //! `stoa create`.
 
+mod tenant;
+
 use super::apply::judge;
 use crate::cluster::{Ask, query};
 use crate::connect::Connect;
@@ -11,6 +13,8 @@ use crate::source::{Files, Validation};
 /// Flags of `create`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     #[command(flatten)]
     manifests: Files,
     /// What to do about unknown fields
@@ -23,8 +27,24 @@ pub(crate) struct Args {
     connect: Connect,
 }
 
+/// What `create` makes without a manifest.
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create a namespace with its own pool, framework, administrators and security level
+    Tenant(Box<tenant::Args>),
+}
+
 /// Runs `create`.
 pub(crate) async fn run(args: Args, outer: &Connect) -> Outcome {
+    if let Some(Command::Tenant(mut tenant)) = args.command {
+        if !args.manifests.files.is_empty() {
+            return Err(Failure::usage(
+                "`create tenant` takes no manifests: leave -f out",
+            ));
+        }
+        tenant.output = tenant.output.or(args.output);
+        return tenant::run(*tenant, &args.connect.or(outer)).await;
+    }
     let loaded = args.manifests.load(args.validate)?;
     judge(&loaded, false)?;
     let cluster = args.connect.or(outer).cluster().await?;

@@ -1,0 +1,214 @@
+//! `stoa create tenant`: a namespace with everything that isolates it, in one transaction.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, ValueEnum};
+use client::transaction::{Doubt, PATH};
+use client::{Backoff, Refused, submit};
+use manifests::bundle::{Operation, Target, Transaction, Verb};
+use manifests::kinds::pool::POOLS_ANNOTATION;
+use manifests::kinds::{API_VERSION, Quota};
+use manifests::names;
+use manifests::resources::ResourceList;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, query};
+use crate::command::apply::DryRun;
+use crate::connect::Connect;
+use crate::exit::{Failure, Outcome};
+use crate::output::{self, Form, form};
+
+/// How long the command asks what became of a transaction whose response was lost: ample for an election.
+const SETTLE: Duration = Duration::from_secs(30);
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+
+/// The framework that `stoa run` uses unless it is given another.
+const FRAMEWORK: &str = "default";
+
+/// Flags of `create tenant`.
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("admins").required(true).multiple(true))]
+pub(super) struct Args {
+    /// Name of the namespace and of its pool
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// User who administers the namespace; may be repeated
+    #[arg(long = "user", value_name = "USER", group = "admins")]
+    users: Vec<String>,
+    /// Group that administers the namespace; may be repeated
+    #[arg(long = "group", value_name = "GROUP", group = "admins")]
+    groups: Vec<String>,
+    /// Share of the pool relative to other pools
+    #[arg(long, default_value_t = 1.0, value_name = "NUMBER")]
+    weight: f64,
+    /// Resources that the pool never exceeds, e.g. cpus=8,mem=16Gi
+    #[arg(long, value_parser = amounts, value_name = "RESOURCES")]
+    limits: Option<ResourceList>,
+    /// Resources that are kept free for the pool, e.g. cpus=2
+    #[arg(long, value_parser = amounts, value_name = "RESOURCES")]
+    guarantees: Option<ResourceList>,
+    /// Pod security level that tasks must meet
+    #[arg(long, default_value = "baseline", value_name = "LEVEL")]
+    security_level: SecurityLevel,
+    /// Only show what would be created (client); a transaction has no dry run on the server
+    #[arg(long, default_value = "none", num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "WHERE")]
+    dry_run: DryRun,
+    /// Form of the result: yaml, json, name or jsonpath=TEMPLATE
+    #[arg(short, long, value_name = "FORM")]
+    pub(super) output: Option<Form>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// The levels of Kubernetes' Pod Security Standards.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum SecurityLevel {
+    Privileged,
+    Baseline,
+    Restricted,
+}
+
+impl SecurityLevel {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Privileged => "privileged",
+            Self::Baseline => "baseline",
+            Self::Restricted => "restricted",
+        }
+    }
+}
+
+fn amounts(text: &str) -> Result<ResourceList, String> {
+    let list = text.replace(',', ";").parse::<ResourceList>();
+    let list = list.map_err(|problem| problem.to_string())?;
+    match list.exact().err().and_then(|all| all.into_iter().next()) {
+        Some(problem) => Err(problem.to_string()),
+        None => Ok(list),
+    }
+}
+
+/// Runs `create tenant`.
+pub(super) async fn run(args: Args, outer: &Connect) -> Outcome {
+    if let Some(problem) = names::dns_label(&args.name) {
+        return Err(Failure::usage(format!(
+            "{:?} cannot name a tenant: {problem}",
+            args.name
+        )));
+    }
+    if !(args.weight.is_finite() && args.weight > 0.0) {
+        return Err(Failure::usage("--weight must be a number greater than 0"));
+    }
+    let operations = operations(&args);
+    let (objects, suffix) = match args.dry_run {
+        DryRun::Server => {
+            return Err(Failure::usage("a transaction has no dry run on the server")
+                .hint("use --dry-run=client"));
+        }
+        DryRun::Client => {
+            let objects = operations.into_iter().map(|operation| operation.body);
+            (objects.collect(), " (client dry run)")
+        }
+        DryRun::None => {
+            let cluster = args.connect.or(outer).cluster().await?;
+            (create(&cluster, operations).await?, "")
+        }
+    };
+    print(&objects, args.output.as_ref(), suffix)
+}
+
+fn operations(args: &Args) -> Vec<Operation> {
+    let name = &args.name;
+    let namespace = json!({
+        "apiVersion": "v1", "kind": "Namespace",
+        "metadata": {
+            "name": name,
+            "labels": {"pod-security.kubernetes.io/enforce": args.security_level.as_str()},
+            "annotations": {POOLS_ANNOTATION: name},
+        },
+    });
+    let mut pool = json!({
+        "apiVersion": API_VERSION, "kind": "ResourcePool", "metadata": {"name": name},
+        "spec": {"weight": args.weight, "namespaces": [name]},
+    });
+    let quota = Quota {
+        limits: args.limits.clone().unwrap_or_default(),
+        guarantees: args.guarantees.clone().unwrap_or_default(),
+        ..Quota::default()
+    };
+    if quota != Quota::default() {
+        pool["spec"]["quota"] = json!(quota);
+    }
+    let framework = json!({
+        "apiVersion": API_VERSION, "kind": "Framework",
+        "metadata": {"name": FRAMEWORK, "namespace": name}, "spec": {"pool": name},
+    });
+    let users = args.users.iter().map(|user| ("User", user));
+    let groups = args.groups.iter().map(|group| ("Group", group));
+    let subjects = users
+        .chain(groups)
+        .map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name}));
+    let binding = json!({
+        "apiVersion": format!("{RBAC}/v1"), "kind": "RoleBinding",
+        "metadata": {"name": "admin", "namespace": name},
+        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": "admin"},
+        "subjects": subjects.collect::<Vec<_>>(),
+    });
+    vec![
+        creation("namespaces", namespace),
+        creation("resourcepools", pool),
+        creation("frameworks", framework),
+        creation("rolebindings", binding),
+    ]
+}
+
+fn creation(resource: &str, body: Value) -> Operation {
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    Operation {
+        target: Target {
+            api_version: text(&body["apiVersion"]).unwrap_or_default(),
+            resource: resource.to_owned(),
+            namespace: text(&body["metadata"]["namespace"]),
+            name: text(&body["metadata"]["name"]).unwrap_or_default(),
+        },
+        subresource: None,
+        verb: Verb::Create,
+        body,
+    }
+}
+
+/// Creates all objects or none. Returns them as stored.
+async fn create(cluster: &Cluster, operations: Vec<Operation>) -> Outcome<Vec<Value>> {
+    let transaction = Transaction::new(Vec::new(), operations);
+    let path = query(PATH, &[("fieldValidation", "Strict")]);
+    let retry = |doubt: &Doubt| doubt.may_be_written && doubt.elapsed < SETTLE;
+    let backoff = Backoff::doubling(100, 1_000);
+    let (what, refused) = match submit(cluster.client(), &path, transaction, backoff, retry).await {
+        client::Outcome::Applied(result) => return Ok(result.results),
+        client::Outcome::Refused(denial) => ("nothing was created", Refused::from(denial)),
+        client::Outcome::Open(doubt) if doubt.may_be_written => {
+            ("it is not known whether the tenant was created", doubt.last)
+        }
+        client::Outcome::Open(doubt) => ("nothing was created", doubt.last),
+    };
+    let failure = cluster.explain(refused);
+    Err(Failure::new(format!("{what}: {}", failure.text())).with_code(failure.code()))
+}
+
+fn print(objects: &[Value], output: Option<&Form>, suffix: &str) -> Outcome {
+    if let Some(whole @ (Form::Yaml(_) | Form::Json(_))) = output {
+        return whole.print(&form::list(objects), "");
+    }
+    objects.iter().try_for_each(|object| {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_lowercase();
+        let (kind, name) = (text(&object["kind"]), text(&object["metadata"]["name"]));
+        let label = match text(&object["apiVersion"]).split_once('/') {
+            Some((group, _)) => format!("{kind}.{group}"),
+            None => kind,
+        };
+        match output {
+            Some(form) => form.print(object, &label),
+            None => output::line(&format!("{label}/{name} created{suffix}")),
+        }
+    })
+}
