@@ -98,12 +98,12 @@ async fn send(address: &str, request: &Request) -> Outcome<String> {
     socket.send(&request.bytes()).await?;
     let beginning = socket.beginning().await?;
     let mut response = format!("{}{}", beginning.head, beginning.text());
-    let rest = async {
-        while let Ok(Some(chunk)) = socket.chunk().await {
-            response.push_str(&String::from_utf8_lossy(&chunk));
-        }
-    };
     if beginning.head.is_chunked() {
+        let rest = async {
+            while let Ok(Some(chunk)) = socket.chunk().await {
+                response.push_str(&String::from_utf8_lossy(&chunk));
+            }
+        };
         _ = tokio::time::timeout(LISTEN, rest).await;
     }
     check(
