@@ -78,7 +78,7 @@ impl Callers {
     /// The answer for a caller that is refused: 401, or 503 while credentials cannot be checked.
     pub async fn of(&self, office: &Office, asked: &Asked, realm: &str) -> Result<Caller, Answer> {
         let shown = Credentials::of(asked.header("authorization"));
-        let (mut why, mut is_somebody) = ("it has no credentials", false);
+        let (mut why, mut wrong) = ("it has no credentials", None);
         if let Some(shown) = shown {
             match self.verifier.identify(&shown).await {
                 Ok(Some(identity)) => {
@@ -87,7 +87,7 @@ impl Callers {
                 }
                 Ok(None) => {
                     why = "its credentials are wrong, expired or revoked";
-                    is_somebody = self.verifier.means_somebody(&shown);
+                    wrong = Some(shown);
                 }
                 Err(Unavailable(error)) => {
                     tracing::debug!(error, "cannot check credentials for the moment");
@@ -99,8 +99,8 @@ impl Callers {
         }
         // Some clients send credentials where none are needed.
         match self.local.problem(asked) {
-            None if is_somebody => {
-                let also = "they are meant for a principal or an account of this cluster";
+            None if self.verifier.means_somebody(wrong.as_ref()).await => {
+                let also = "they may be meant for a principal or an account of this cluster (a local program can send none instead)";
                 Err(unauthorized(why, also, realm))
             }
             None => Ok(self.caller(office, Identity::local())),

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use client::{Backoff, Change, Follow, Objects, chain};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
-use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
-use kube::api::{GetParams, PostParams};
+use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
+use kube::api::{GetParams, ListParams, PostParams};
 use kube::{Api, Client, Resource};
 use manifests::kinds::Revocation;
 use serde::de::DeserializeOwned;
@@ -59,10 +59,13 @@ impl Verifier {
         }
     }
 
-    /// Whether wrong credentials are a token, or belong to a principal. After a change of its secret, a framework would
-    /// otherwise come back as a local program: in another namespace, where its tasks are unknown, so that it would
-    /// launch them again.
-    pub(super) fn means_somebody(&self, shown: &Credentials) -> bool {
+    /// Whether wrong credentials are a token, belong to a principal, or may be meant for a tenant's namespace. Once its
+    /// login has ended, a framework would otherwise come back as a local program: in another namespace, where its tasks
+    /// are unknown, so that it would launch them again.
+    pub(super) async fn means_somebody(&self, shown: Option<&Credentials>) -> bool {
+        let Some(shown) = shown else {
+            return false;
+        };
         let is_principal = match shown {
             Credentials::Basic { name, secret } => {
                 let principals = self.principals.borrow();
@@ -70,7 +73,20 @@ impl Verifier {
             }
             Credentials::Bearer(_) => false,
         };
-        is_principal || shown.token().is_some()
+        is_principal || shown.token().is_some() || self.has_tenants().await
+    }
+
+    /// Whether there is a namespace besides `default` and the system's. False if that is unknown.
+    async fn has_tenants(&self) -> bool {
+        let namespaces: Api<Namespace> = Api::all(self.client.clone());
+        let listed = namespaces
+            .list_metadata(&ListParams::default().match_any())
+            .await;
+        let mut names = listed
+            .into_iter()
+            .flatten()
+            .filter_map(|one| one.metadata.name);
+        names.any(|name| name != "default" && !name.starts_with("kube-"))
     }
 
     /// The identity that credentials prove; none if they are wrong.

@@ -104,8 +104,7 @@ impl Cluster {
             cluster
                 .create(&core(team, "secrets"), &login("login", team, "password"))
                 .await;
-            // Until the login is known, its requests pass as those of a local program.
-            cluster.until_code(&authorization(team, "wrong"), 401).await;
+            cluster.until_code(&password(team), 200).await;
         }
         cluster
     }

@@ -149,9 +149,10 @@ async fn callers_are_known_by_principals_tokens_and_processes() {
         callers: Callers::new(&office),
         office,
     };
+    programs(&desk).await;
     principals(&desk).await;
     tokens(&desk).await;
-    programs(&desk).await;
+    programs_with_wrong_credentials(&desk).await;
 
     drop(desk);
     stop.cancel();
@@ -230,7 +231,7 @@ async fn programs(desk: &Desk) {
         origin: Origin::Host,
         ..Owner::new(uid, 1)
     });
-    // Credentials that are nobody's do no harm here.
+    // Credentials that are nobody's do no harm while there are no tenants.
     for credentials in [
         None,
         Some(basic("None", "None")),
@@ -253,8 +254,17 @@ async fn programs(desk: &Desk) {
                 .contains(&json!("stoa:mesos-frameworks"))
         );
     }
-    // A framework whose secret was changed must not become somebody else.
-    for credentials in [basic("spark", "wrong"), "Bearer expired".to_owned()] {
+}
+
+async fn programs_with_wrong_credentials(desk: &Desk) {
+    let uid = std::fs::metadata("/proc/self").unwrap().uid();
+    let own = Some(Owner { uid, inode: 1 });
+    // A framework whose login was changed or deleted must not become somebody else.
+    for credentials in [
+        basic("spark", "wrong"),
+        basic("nobody", "wrong"),
+        "Bearer expired".to_owned(),
+    ] {
         let mut asked = asked("127.0.0.1:1", Some(&credentials));
         asked.owner = own;
         let refused = desk.callers.of(&desk.office, &asked, "test").await;
