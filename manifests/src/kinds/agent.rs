@@ -195,8 +195,8 @@ pub struct AgentStatus {
     /// Limits this machine cannot enforce, in words.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
-    /// What the agent can do for tasks: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`. A task is placed only
-    /// where it has what it needs.
+    /// What the agent can do for tasks: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`, `NamespaceUser`. A
+    /// task is placed only where it has what it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,
     /// When the machine entered this phase.
