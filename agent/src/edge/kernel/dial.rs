@@ -12,7 +12,9 @@ pub(crate) async fn for_task(address: SocketAddr) -> io::Result<TcpStream> {
         SocketAddr::V4(_) => TcpSocket::new_v4(),
         SocketAddr::V6(_) => TcpSocket::new_v6(),
     }?;
-    if address.ip().is_loopback() {
+    // The kernel connects to loopback for the unspecified address too.
+    let ip = address.ip().to_canonical();
+    if ip.is_loopback() || ip.is_unspecified() {
         door::owner::mark_for_task(&socket)?;
     }
     socket.connect(address).await

@@ -40,6 +40,10 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
         (_, "poddisruptionbudgets") => json!({"spec": {"maxUnavailable": 1}}),
         (_, "rolebindings") => binding(namespace, "admin"),
         ("v1", "events") => json!({"involvedObject": about, "reason": "Sample", "type": "Normal"}),
+        (_, "events") => json!({
+            "regarding": about, "reason": "Sample", "type": "Normal", "action": "Sample",
+            "eventTime": "2026-01-01T00:00:00.000000Z", "reportingController": "example.com/a", "reportingInstance": "a",
+        }),
         _ => json!({}),
     }
 }
