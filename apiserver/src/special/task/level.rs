@@ -108,7 +108,16 @@ impl Level {
         }
         let paths = process::host_paths(spec).into_iter();
         found.extend(paths.map(|field| format!("{field} must not name a path of the host")));
-        for process in process::all(spec) {
+        let processes = process::all(spec);
+        let has_image = processes.iter().any(|process| process.image.is_some());
+        for process in processes {
+            // It could pass an open directory of the host to root in the container, with which it shares sockets.
+            if has_image && process.image.is_none() {
+                let field = process.field("image");
+                found.insert(format!(
+                    "{field} must be set if another process has an image"
+                ));
+            }
             found.extend(baseline(spec, &process));
             if self == Self::Restricted {
                 found.extend(restricted(&process));

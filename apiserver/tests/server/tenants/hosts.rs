@@ -130,6 +130,10 @@ async fn the_enforced_level_holds_for_everybody() {
             json!({"volumes": [{"name": "v", "hostPath": {"path": "/"}}]}),
             "hostPath must not",
         ),
+        (
+            json!({"image": "app", "initContainers": [{"name": "i", "command": ["id"]}]}),
+            "spec.initContainers[0].image must be set",
+        ),
     ] {
         let response = dry_run(&tenant, ADMIN, &spec).await;
         assert_refused(&response, 403, "violates PodSecurity \"baseline:latest\"");

@@ -51,7 +51,7 @@ pub(super) struct Args {
     /// Pod security level that tasks must meet
     #[arg(long, default_value = "baseline", value_name = "LEVEL")]
     security_level: SecurityLevel,
-    /// Only show what would be created (client); a transaction has no dry run on the server
+    /// Only show what would be created: without a server (client), or as the server would (server)
     #[arg(long, default_value = "none", num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "WHERE")]
     dry_run: DryRun,
     /// Form of the result: yaml, json, name or jsonpath=TEMPLATE
@@ -101,17 +101,17 @@ pub(super) async fn run(args: Args, outer: &Connect) -> Outcome {
     }
     let operations = operations(&args);
     let (objects, suffix) = match args.dry_run {
-        DryRun::Server => {
-            return Err(Failure::usage("a transaction has no dry run on the server")
-                .hint("use --dry-run=client"));
-        }
         DryRun::Client => {
             let objects = operations.into_iter().map(|operation| operation.body);
             (objects.collect(), " (client dry run)")
         }
-        DryRun::None => {
+        DryRun::None | DryRun::Server => {
             let cluster = args.connect.or(outer).cluster().await?;
-            (create(&cluster, operations).await?, "")
+            let (path, suffix) = match args.dry_run == DryRun::Server {
+                true => (query(PATH, &[("dryRun", "All")]), " (server dry run)"),
+                false => (PATH.to_owned(), ""),
+            };
+            (create(&cluster, &path, operations).await?, suffix)
         }
     };
     print(&objects, args.output.as_ref(), suffix)
@@ -178,9 +178,9 @@ fn creation(resource: &str, body: Value) -> Operation {
 }
 
 /// Creates all objects or none. Returns them as stored.
-async fn create(cluster: &Cluster, operations: Vec<Operation>) -> Outcome<Vec<Value>> {
+async fn create(cluster: &Cluster, path: &str, operations: Vec<Operation>) -> Outcome<Vec<Value>> {
     let transaction = Transaction::new(Vec::new(), operations);
-    let path = query(PATH, &[("fieldValidation", "Strict")]);
+    let path = query(path, &[("fieldValidation", "Strict")]);
     let retry = |doubt: &Doubt| doubt.may_be_written && doubt.elapsed < SETTLE;
     let backoff = Backoff::doubling(100, 1_000);
     let (what, refused) = match submit(cluster.client(), &path, transaction, backoff, retry).await {
