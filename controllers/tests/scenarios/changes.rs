@@ -354,6 +354,21 @@ const STORIES: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "ResourcePool",
+        "namespaces",
+        "pool p
+         agent n1 cpus=4
+         framework f pool=p
+         task t framework=f cpus=1
+         show tasks
+         pool p namespaces=other
+         task u framework=f cpus=1
+         show tasks",
+        "t Staging n1
+         t Staging n1
+         u Pending -",
+    ),
+    (
+        "ResourcePool",
         "defragment",
         "pool p
          agent n1 cpus=4

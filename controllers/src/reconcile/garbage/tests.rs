@@ -282,3 +282,21 @@ fn what_a_deletion_waits_for_is_told() {
     let told = rig.garbage.told_of("uid-root").unwrap();
     assert!(told.contains("not today"), "{told}");
 }
+
+#[test]
+fn naming_the_uid_of_another_namespace_deletes_nothing_there() {
+    let mut rig = Rig::new();
+    rig.secret();
+    rig.writes();
+    rig.verify(Some(true));
+    assert_eq!(rig.writes(), [""; 0]);
+    let more = json!({ "ownerReferences": [reference("root")] });
+    let mut stray = head("stray", "uid-stray", &more);
+    stray.metadata.namespace = Some("elsewhere".to_owned());
+    // As under a new leader, which has verified nothing.
+    rig.garbage.alive.clear();
+    rig.garbage.head(&rig.secrets, &Seen::Item(stray));
+    rig.writes();
+    rig.verify(Some(false));
+    assert_eq!(rig.writes(), ["Delete stray"]);
+}
