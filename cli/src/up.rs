@@ -238,7 +238,10 @@ impl Session<'_> {
                 log.display()
             );
         }
-        self.follow(fleet, clusters, loaded).await
+        tokio::select! {
+            outcome = self.follow(fleet, clusters, loaded) => outcome,
+            never = self.layout.refresh_kubeconfig(self.plan) => match never {},
+        }
     }
 
     /// Waits until every server answers; one client for each.

@@ -1,9 +1,11 @@
 //! The files in the data folder of `stoa up`.
 
+use std::convert::Infallible;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use kube::config::Kubeconfig;
 use rustix::fs::{FlockOperation, flock};
@@ -146,6 +148,25 @@ impl Layout {
         let text = serde_saphyr::to_string(&config).map_err(|e| unusable().because(e))?;
         let text = apiserver::pki::with_servers(&text, &servers).unwrap_or(text);
         replace(&self.kubeconfig(), text.as_bytes(), 0o600)
+    }
+
+    /// Writes the cluster's kubeconfig again whenever the first server renews its certificates, as it does when the CA
+    /// is replaced.
+    pub(crate) async fn refresh_kubeconfig(&self, plan: &Plan) -> Infallible {
+        let source = self.data(&plan.replicas[0].name).join("kubeconfig");
+        let certificates = || {
+            let text = fs::read_to_string(&source).ok()?;
+            let lines = text.lines().filter(|line| line.contains("certificate"));
+            Some(lines.collect::<String>())
+        };
+        let mut adopted = certificates();
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let present = certificates();
+            if present != adopted && self.adopt_kubeconfig(plan).is_ok() {
+                adopted = present;
+            }
+        }
     }
 
     /// A join token that one of the servers wrote.
