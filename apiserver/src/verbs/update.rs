@@ -66,6 +66,10 @@ pub fn replace(
     }
     warnings.extend(hooks::mutate(world, write, context, &mut new, Some(old))?);
     if write.subresource.is_empty() {
+        // Admission may have filled in what the request left out.
+        if resource.generation && !judge::differs_beyond_status(resource, old, &new) {
+            new["metadata"]["generation"] = old["metadata"]["generation"].clone();
+        }
         special::task::settle(world, resource, &mut new, old, context.user)?;
     }
     judge::check(resource, &new, Some(old))?;

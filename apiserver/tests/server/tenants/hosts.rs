@@ -109,6 +109,12 @@ async fn the_enforced_level_holds_for_everybody() {
     assert_eq!(command["spec"]["namespaceUser"], true);
     let (_, container) = dry_run(&tenant, JANE, &image).await;
     assert_eq!(container["spec"]["network"]["mode"], "Bridge");
+    tenant.create(JANE, TASKS, &task("again", &image)).await;
+    let left_out = json!({"spec": {"network": null}});
+    let again = tenant
+        .patch(JANE, &format!("{TASKS}/again"), &left_out)
+        .await;
+    assert_eq!(again["metadata"]["generation"], 1);
     for (spec, words) in [
         (
             json!({"namespaceUser": false}),
