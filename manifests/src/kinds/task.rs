@@ -208,7 +208,7 @@ pub struct TaskSpec {
     /// The reservation whose resources the task uses. Only accepting an offer sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
-    /// The pool that is charged, if it is not the framework's first. Only accepting an offer sets it.
+    /// The pool that is charged; absent: the framework's first. Only binding the task sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
     /// For a task of a framework that speaks Mesos's API: how that described it.

@@ -13,6 +13,9 @@ use super::{A, B, MARKER, OWN, check};
 /// Most of them are watches, which wait for their timeout.
 const AT_A_TIME: usize = 96;
 
+/// The response for a cluster-scoped resource below a namespace.
+const NO_ROUTE: &str = "the server could not find the requested resource";
+
 const REPRESENTATIONS: [&str; 5] = [
     "application/json",
     "application/yaml,application/json",
@@ -264,9 +267,10 @@ pub(super) async fn send_all(client: &Client, requests: &[Request]) -> Outcome<(
         let (code, response) = client.send(request).await?;
         check(request, &response)?;
         let is_foreign = request.path.contains(&format!("/namespaces/{A}"));
-        fault::ensure(!is_foreign || code == 403, || {
-            format!("{request:?}: {code} {response}")
-        })?;
+        fault::ensure(
+            !is_foreign || code == 403 || response.contains(NO_ROUTE),
+            || format!("{request:?}: {code} {response}"),
+        )?;
         let is_live = response.contains(OWN) && response.contains("MODIFIED");
         Outcome::Ok(is_live.then_some((request.transport, request.accept)))
     };
