@@ -258,7 +258,10 @@ async fn programs(desk: &Desk) {
 
 async fn programs_with_wrong_credentials(desk: &Desk) {
     let uid = std::fs::metadata("/proc/self").unwrap().uid();
-    let own = Some(Owner { uid, inode: 1 });
+    let own = Some(Owner {
+        origin: Origin::Host,
+        ..Owner::new(uid, 1)
+    });
     // A framework whose login was changed or deleted must not become somebody else.
     for credentials in [
         basic("spark", "wrong"),
