@@ -48,7 +48,8 @@ fn sent_by(tenant: &Tenant, request: Request) -> Request {
 }
 
 pub(super) async fn subscribe(address: &str, a: &Tenant) -> Outcome<Framework> {
-    let info = json!({"user": "root", "name": MARKER, "role": a.name, "failover_timeout": 600});
+    // The id is made of the name, and B sends the id.
+    let info = json!({"user": MARKER, "hostname": MARKER, "name": "of-a", "role": a.name, "failover_timeout": 600});
     let body = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
     let mut socket = Socket::open(address).await?;
     socket
