@@ -169,11 +169,11 @@ fn is_exempt(write: &Write, user: &User) -> bool {
 
 /// A refusal for a controller is 403, whatever the webhook's code. After a 500 it would send the transaction again
 /// until the webhook is back, and its other writes would wait.
-fn definite(write: &Write, context: &Context<'_>, name: &str, failure: Failure) -> Failure {
+fn definite(context: &Context<'_>, failure: Failure) -> Failure {
     if !context.user.is_system() || failure.is_undecided() || failure.code() == 403 {
         return failure;
     }
-    Failure::forbidden(&write.resource.gr(), name, failure.message())
+    Failure::forbidden_text(failure.message())
 }
 
 fn asked<'a>(
@@ -233,7 +233,7 @@ fn ask_mutating(
     put(world, context, rulings, &snapshot.mutating, |asking| {
         webhooks::mutate(asking, &asked, &apply)
     })
-    .map_err(|failure| definite(write, context, name_of(object, old), failure))
+    .map_err(|failure| definite(context, failure))
 }
 
 fn ask_validating(
@@ -246,7 +246,7 @@ fn ask_validating(
 ) -> Result<Vec<String>, Failure> {
     let asked = asked(write, context, object, old);
     let policies = &snapshot.policies;
-    let refused = |failure| definite(write, context, name_of(object, old), failure);
+    let refused = |failure| definite(context, failure);
     let mut warnings = rulings
         .note(|notes| policy::validate(world, policies, context.registry, &asked, notes))
         .map_err(refused)?;

@@ -155,7 +155,8 @@ async fn actions_conditions_and_who_is_not_asked() {
         .unwrap();
     let mut rig = rig;
     rig.user = User::controllers();
-    rig.create("tasks", mine).await.unwrap();
+    // Operations are exempt, not users.
+    assert_eq!(rig.create("tasks", mine).await.unwrap_err().code(), 403);
 }
 
 #[tokio::test]

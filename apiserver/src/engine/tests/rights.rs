@@ -349,7 +349,8 @@ async fn a_task_uses_of_the_machine_what_its_maker_may_use() {
     rig.engine = Engine::new(rig.engine.store().clone(), policy());
     rig.user = User::new("jane", "people");
     for (name, more, expected) in [
-        ("plain", json!({"user": "nobody"}), 200),
+        ("plain", json!({}), 200),
+        ("other", json!({"user": "nobody"}), 403),
         ("networked", json!({"image": "busybox"}), 200),
         ("mounting", mounting.clone(), 403),
         (

@@ -252,13 +252,12 @@ async fn validating_webhooks_allow_and_refuse() {
         .map(|one| one["operation"].clone())
         .collect();
     assert_eq!(operations.iter().filter(|one| *one == "DELETE").count(), 4);
-    // The cluster's own programs go on.
+    // What the controllers create is admitted like anybody's.
     let mut rig = rig;
     rig.user = User::controllers();
-    rig.create("configmaps", config_map("own", "1"))
-        .await
-        .unwrap();
-    assert!(hooks.asked().is_empty());
+    let refused = rig.create("configmaps", config_map("own", "1")).await;
+    assert_eq!(refused.unwrap_err().code(), 403);
+    assert!(!hooks.asked().is_empty());
 }
 
 #[tokio::test]

@@ -79,13 +79,15 @@ impl Tallies {
         if self.homes.get(framework) == home {
             return Vec::new();
         }
-        let parts = self.frameworks.get(framework).cloned().unwrap_or_default();
-        let mut changed = self.charge(framework, &parts, -1);
+        // Tasks that name their pool stay charged to it.
+        let parts = self.frameworks.get(framework);
+        let unnamed = parts.and_then(|parts| parts.get(&None)).copied();
+        let mut changed = Vec::from_iter(self.charge(framework, unnamed, -1));
         match home {
             Some(home) => self.homes.insert(framework.clone(), home.clone()),
             None => self.homes.remove(framework),
         };
-        changed.extend(self.charge(framework, &parts, 1));
+        changed.extend(self.charge(framework, unnamed, 1));
         changed
     }
 
@@ -166,20 +168,11 @@ impl Tallies {
         }
     }
 
-    fn charge(
-        &mut self,
-        framework: &Key,
-        parts: &BTreeMap<Option<Name>, Tally>,
-        by: i64,
-    ) -> Vec<Name> {
-        let mut pools = Vec::new();
-        for (named, tally) in parts {
-            if let Some(pool) = self.payer(framework, named.as_ref()) {
-                self.shift_line(&pool, tally.times(by));
-                pools.push(pool);
-            }
-        }
-        pools
+    /// Adds a tally to the framework's first pool, or takes it away. Returns that pool.
+    fn charge(&mut self, framework: &Key, tally: Option<Tally>, by: i64) -> Option<Name> {
+        let pool = self.payer(framework, None)?;
+        self.shift_line(&pool, tally?.times(by));
+        Some(pool)
     }
 
     fn shift_line(&mut self, pool: &str, by: Tally) {
@@ -225,9 +218,13 @@ mod tests {
         tallies.shift(&f, None, one);
         tallies.shift(&f, Some(&"b".into()), one);
         assert_eq!(tallies.pool("eng"), Tally::default());
-        let mut changed = tallies.settle(&f, Some(&"eng.a".into()));
-        changed.sort();
-        assert_eq!(changed, ["b", "eng.a"].map(Name::from));
+        assert_eq!(
+            tallies.pool("b"),
+            one,
+            "a task that names its pool counts at once"
+        );
+        let changed = tallies.settle(&f, Some(&"eng.a".into()));
+        assert_eq!(changed, [Name::from("eng.a")]);
         let figures = |tallies: &Tallies| ["eng", "eng.a", "b"].map(|pool| tallies.pool(pool));
         assert_eq!(figures(&tallies), [one; 3]);
         assert_eq!(tallies.framework(&f), {
