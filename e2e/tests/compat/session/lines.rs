@@ -25,9 +25,11 @@ pub(crate) fn same(expected: &[String], said: &str) -> bool {
 }
 
 /// Standard error without klog's records. Whether kubectl logs one, for instance when a timeout cancels its watch,
-/// depends on timing. Records of a failed discovery stay: they show a fault of the server.
+/// depends on timing. Two sources stay: a failed discovery shows a fault of the server, and some versions log the
+/// command's own error.
 pub(crate) fn without_klog(stderr: &str) -> String {
-    let is_noise = |line: &str| klog_source(line).is_some_and(|file| file != "memcache.go");
+    const KEPT: [&str; 2] = ["memcache.go", "run.go"];
+    let is_noise = |line: &str| klog_source(line).is_some_and(|file| !KEPT.contains(&file));
     let kept: Vec<&str> = stderr.lines().filter(|line| !is_noise(line)).collect();
     kept.join("\n")
 }
