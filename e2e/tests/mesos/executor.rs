@@ -64,6 +64,20 @@ async fn heard(framework: &mut Scheduler) -> Outcome<String> {
     Ok(text(&message.await?["message"]["data"]))
 }
 
+/// An offer of at least half a CPU. While the previous framework ends, its resources are offered in pieces.
+async fn large_offer(framework: &mut Scheduler) -> Outcome<Value> {
+    let is_large =
+        |one: &Value| one["name"] == "cpus" && one["scalar"]["value"].as_f64() >= Some(0.5);
+    loop {
+        let offer = framework.offer().await?;
+        if offer["resources"].as_array().unwrap().iter().any(is_large) {
+            return Ok(offer);
+        }
+        let decline = json!({"offer_ids": [offer["id"]], "filters": {"refuse_seconds": 0.1}});
+        framework.call("DECLINE", decline).await?;
+    }
+}
+
 /// Launches tasks with these data in one executor; answers the agent's id.
 async fn launch(
     framework: &mut Scheduler,
@@ -80,7 +94,7 @@ async fn launch(
         "command": {"value": format!("exec '{program}' mesos-executor{flag}")},
         "resources": scheduler::resources(0.1, 64.0),
     });
-    let offer = framework.offer().await?;
+    let offer = large_offer(framework).await?;
     let tasks: Vec<_> = tasks
         .iter()
         .map(|(id, data)| {
