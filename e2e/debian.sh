@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes an image of Debian's essential packages as an OCI layout: debian.sh LAYOUT [PACKAGE,...]
-# It needs mmdebstrap (apt-get install mmdebstrap), a Debian mirror, and a minute.
+# Builds an image of Debian's essential packages as an OCI layout: debian.sh LAYOUT [PACKAGE,...]
+# Needs mmdebstrap (apt-get install mmdebstrap) and a Debian mirror, and takes about a minute.
 set -eu
 [ $# -ge 1 ] || { echo "usage: $0 LAYOUT [PACKAGE,...]" >&2; exit 2; }
 drafts=$(mktemp -d)

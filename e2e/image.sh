@@ -1,9 +1,9 @@
 #!/bin/sh
-# Makes a small image as an OCI layout, with the tag `latest`: busybox where this machine has a static one, else a
-# shell and some programs of this machine with their libraries. It takes no tool for images.
+# Builds a small image as an OCI layout, tagged `latest`. It contains busybox if this host has a static one, or else
+# a shell and some of this host's programs with their libraries. Needs no image tools.
 #
-#   image.sh LAYOUT [ROOT]     tasks name it as oci:/full/path/of/LAYOUT; ROOT keeps the same files unpacked
-#   LAYER=FILE image.sh LAYOUT   the same from the files of an archive (tar)
+#   image.sh LAYOUT [ROOT]       tasks refer to it as oci:/full/path/of/LAYOUT; ROOT keeps the unpacked files
+#   LAYER=FILE image.sh LAYOUT   builds the image from a tar archive instead
 set -eu
 [ $# -ge 1 ] || { echo "usage: $0 LAYOUT [ROOT]" >&2; exit 2; }
 layout=$1
@@ -30,9 +30,9 @@ elif [ -n "$busybox" ] && ! ldd "$busybox" > /dev/null 2>&1; then
     done
 else
     for name in sh true false sleep cat ls echo env id mkdir rm touch wc head tail grep; do
-        file=$(PATH=/usr/bin:/bin; for folder in /usr/bin /bin; do [ -x "$folder/$name" ] && echo "$folder/$name" && break; done)
+        file=$(PATH=/usr/bin:/bin; for dir in /usr/bin /bin; do [ -x "$dir/$name" ] && echo "$dir/$name" && break; done)
         cp -L "$file" "$root/bin/$name"
-        # Each line that names a file names a library, at the place where the program looks for it.
+        # Copies each library that ldd lists to the path at which the program expects it.
         ldd "$file" | grep -o '/[^ )]*' | while read -r library; do
             mkdir -p "$root${library%/*}"
             cp -L "$library" "$root$library"
@@ -40,7 +40,7 @@ else
     done
 fi
 
-# Puts a file among the blobs, and says what a descriptor says of it.
+# Adds a file to the blobs, and prints the fields of its OCI descriptor.
 blob() {
     digits=$(sha256sum < "$2" | cut -d ' ' -f 1)
     size=$(($(wc -c < "$2")))
@@ -49,15 +49,15 @@ blob() {
 }
 
 case $(uname -m) in
-    x86_64) machine=amd64 ;;
-    aarch64) machine=arm64 ;;
-    *) machine=$(uname -m) ;;
+    x86_64) arch=amd64 ;;
+    aarch64) arch=arm64 ;;
+    *) arch=$(uname -m) ;;
 esac
 [ -z "$root" ] || tar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -C "$root" -cf "$drafts/layer" .
 content=$(sha256sum < "$drafts/layer" | cut -d ' ' -f 1)
 gzip -n "$drafts/layer"
 cat > "$drafts/config" <<END
-{"architecture": "$machine", "os": "linux",
+{"architecture": "$arch", "os": "linux",
  "config": {"Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "Cmd": ["/bin/sh"]},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$content"]}}
 END

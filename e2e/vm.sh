@@ -1,10 +1,10 @@
 #!/bin/sh
-# Runs a command in a virtual machine that has control groups v2 alone, and ends with the command's exit code. The
-# machine has Debian's kernel, no network, and this machine's files, which it cannot change.
+# Runs a command in a VM that has only cgroup v2, and exits with the command's exit code. The VM has Debian's kernel,
+# no network, and this host's files, which it cannot change.
 #
 #   vm.sh target/dist/stoa-e2e containers smoke
 #
-# It needs root, and Debian's qemu-system-x86, busybox-static, kmod and cpio. The machine is emulated, and slow.
+# Needs root, and Debian's qemu-system-x86, busybox-static, kmod and cpio. The VM is emulated, and therefore slow.
 set -eu
 [ $# -ge 1 ] || { echo "usage: $0 COMMAND..." >&2; exit 2; }
 cache=${STOA_E2E_CACHE:-$HOME/.cache/stoa-e2e}/kernel
@@ -22,7 +22,7 @@ if [ ! -e "$cache/version" ]; then
 fi
 version=$(cat "$cache/version")
 
-# Nothing loads modules later, so these are all that disks, images and networks need.
+# The VM cannot load modules later, so this lists all that disks, images and networks need.
 modules="virtio_pci virtio_blk 9pnet_virtio 9p crc32c_generic ext4 overlay loop veth bridge nf_tables nft_nat nft_masq
     nft_chain_nat nft_ct nft_fib_inet nf_conntrack_netlink"
 mkdir -p "$work/ram/bin" "$work/ram/modules"

@@ -1,8 +1,8 @@
-# Flags of `stoa server`, without their dashes: `stoa server --help` lists them.
-# As it is, this server is a cluster of its own, which this machine alone can reach.
+# Flags of `stoa server`, without the leading dashes. `stoa server --help` lists them.
+# With these defaults, the server is a single-replica cluster that is reachable only from this host.
 data-dir: /var/lib/stoa
 
-# One of three servers (another name on each):
+# For one of three servers (use a different name on each):
 # name: s1
 # listen: 0.0.0.0:7443
 # peer-listen: 0.0.0.0:7444

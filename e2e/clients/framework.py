@@ -1,4 +1,4 @@
-"""An external framework in one file: it waits for an offer, accepts it with two tasks, sees them finish."""
+"""A minimal external framework: waits for an offer, accepts it with two tasks, and watches them finish."""
 import json
 import sys
 
@@ -29,10 +29,10 @@ def events(plural, field_selector):
 def accept(offer, tasks):
     path = f"/apis/{GROUP}/{VERSION}/namespaces/{NAMESPACE}/offers/{offer}/accept"
     http, headers = api.api_client, {"Content-Type": "application/json", "Accept": "application/json"}
-    answer = http.call_api("POST", http.configuration.host + path, headers, {"tasks": tasks})
-    if answer.status != 200:
-        raise SystemExit(f"accept: {answer.status} {answer.read().decode()}")
-    return json.loads(answer.read())
+    response = http.call_api("POST", http.configuration.host + path, headers, {"tasks": tasks})
+    if response.status != 200:
+        raise SystemExit(f"accept: {response.status} {response.read().decode()}")
+    return json.loads(response.read())
 
 ensure(api.create_cluster_custom_object, "resourcepools", body=meta("ResourcePool"))
 ensure(api.create_namespaced_custom_object, NAMESPACE, "frameworks", body=meta("Framework", pool=NAME, scheduler="External"))

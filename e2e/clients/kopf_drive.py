@@ -1,4 +1,4 @@
-"""Runs the operator of `kopf_operator.py` against a cluster and looks at what it does."""
+"""Runs the operator in `kopf_operator.py` against a cluster and checks its behaviour."""
 import pathlib
 import subprocess
 import sys
@@ -14,7 +14,7 @@ custom, extensions = client.CustomObjectsApi(), client.ApiextensionsV1Api()
 
 
 def until(what, look, limit=40):
-    """Waits until `look` finds something, and returns it."""
+    """Polls `look` until it returns a value, and returns that value."""
     end, last = time.monotonic() + limit, None
     while time.monotonic() < end:
         last = look()
@@ -74,4 +74,4 @@ try:
 finally:
     operator.terminate()
     operator.wait(20)
-print("the operator lived and let die")
+print("the operator passed all checks")

@@ -1,4 +1,4 @@
-"""Handlers of an operator written with kopf; `kopf_drive.py` runs it and looks at what it does."""
+"""Handlers of an operator written with kopf. `kopf_drive.py` runs it and checks its behaviour."""
 import kopf
 
 GROUP = "kopf.example.com"

@@ -17,7 +17,7 @@ def meta(name, **more):
 
 
 def refused(code, call, *args, **more):
-    """The answer to a call that must be refused with this code."""
+    """Asserts that a call fails with this status code, and returns the response."""
     try:
         call(*args, **more)
     except client.ApiException as e:
@@ -60,7 +60,7 @@ def typed():
 
 
 def watched():
-    """A watch from a list's version sees each change once; one that expired lists anew by itself."""
+    """A watch from a list's resourceVersion sees each change once. An expired watch relists automatically."""
     version = core.list_namespaced_config_map(NS).metadata.resource_version
     seen = []
 
@@ -126,7 +126,7 @@ def objects():
 
 
 def dynamically():
-    """By discovery in its older form, which this client caches in a file."""
+    """The dynamic client uses legacy discovery, which it caches in a file."""
     api = dynamic.DynamicClient(client.ApiClient())
     widgets = api.resources.get(api_version=f"{GROUP}/v1", kind="Widget")
     assert widgets.namespaced and widgets.short_names == ["wd"]
@@ -154,7 +154,7 @@ def dynamically():
 
 
 def applied():
-    """Server-side apply: a field has an owner, and another who wants it otherwise is refused unless it insists."""
+    """Server-side apply: a second manager that changes an owned field gets a conflict, unless it forces."""
     api = dynamic.DynamicClient(client.ApiClient())
     maps = api.resources.get(api_version="v1", kind="ConfigMap")
 
@@ -171,7 +171,7 @@ def applied():
         assert said == 'Apply failed with 1 conflict: conflict with "one": .data.k', said
     forced = apply("two", "w", force_conflicts=True)
     assert forced.data.k == "w" and [m.manager for m in forced.metadata.managedFields] == ["two"]
-    # The typed client applies, too, when its content type is named.
+    # The typed client can also apply, if the content type is set.
     made = core.patch_namespaced_config_map(
         "owned", NS, {"apiVersion": "v1", "kind": "ConfigMap", "data": {"l": "x"}}, field_manager="three",
         _content_type="application/apply-patch+yaml")
@@ -179,7 +179,7 @@ def applied():
 
 
 def allowed():
-    """What may be known of somebody: identity, and what a role grants."""
+    """Identity reviews, and access reviews of what a role grants."""
     auth, rbac = client.AuthorizationV1Api(), client.RbacAuthorizationV1Api()
     who = client.AuthenticationV1Api().create_self_subject_review({})
     assert who.status.user_info.username == "admin", who.status
@@ -189,9 +189,9 @@ def allowed():
         "subjects": [{"kind": "ServiceAccount", "name": "default", "namespace": NS}]})
 
     def may(verb):
-        asked = {"namespace": NS, "verb": verb, "resource": "configmaps"}
+        attributes = {"namespace": NS, "verb": verb, "resource": "configmaps"}
         user = f"system:serviceaccount:{NS}:default"
-        return auth.create_subject_access_review({"spec": {"user": user, "resourceAttributes": asked}}).status.allowed
+        return auth.create_subject_access_review({"spec": {"user": user, "resourceAttributes": attributes}}).status.allowed
 
     assert may("get") and not may("delete")
     token = core.create_namespaced_service_account_token("default", NS, {"spec": {"expirationSeconds": 600}}).status.token
@@ -211,7 +211,7 @@ def from_files():
 
 
 def leases():
-    """As leader election does it: read, create, and update at a version."""
+    """Uses a Lease as leader election does: get, create, and update at a resourceVersion."""
     api = client.CoordinationV1Api()
     now = "2026-01-01T00:00:00.123456Z"
     body = {**meta("leader"), "spec": {"holderIdentity": "a", "leaseDurationSeconds": 15, "acquireTime": now, "renewTime": now, "leaseTransitions": 0}}
@@ -230,7 +230,7 @@ def cleared():
     stream = watch.Watch().stream(core.list_namespace, field_selector=f"metadata.name={NS}", timeout_seconds=30)
     assert any(event["type"] == "DELETED" for event in stream), "the namespace stays"
     refused(404, core.read_namespace, NS)
-    # The definition goes on its own, after its objects.
+    # The CRD is deleted asynchronously, after its objects.
     deadline = time.monotonic() + 30
     while extensions.list_custom_resource_definition(field_selector=f"metadata.name=widgets.{GROUP}").items:
         assert time.monotonic() < deadline, "the definition stays"

@@ -1,7 +1,7 @@
-# Words for the sessions of tests/compat: bash reads this before each command.
-# SERVER is the URL of a replica, PKI the folder of the CA, NS the session's namespace.
+# Helper functions for the sessions in tests/compat. bash sources this file before each command.
+# SERVER is the URL of a replica, PKI the CA's directory, and NS the session's namespace.
 
-# Runs a command that ends by itself in the background, with its output in a file.
+# Runs a self-terminating command in the background, with its output in a file: `follow FILE COMMAND...`.
 follow() {
   local file=$1
   shift
@@ -10,18 +10,18 @@ follow() {
   echo $! > "$file.pid"
 }
 
-# Waits until a file holds a text.
+# Waits until a file contains a string: `seen FILE TEXT`.
 seen() {
   for _ in $(seq 300); do
     grep -qF -- "$2" "$1" 2> /dev/null && return 0
     sleep 0.1
   done
-  echo "$1 never showed: $2"
+  echo "$1 did not contain: $2"
   cat "$1"
   return 1
 }
 
-# Ends what `follow` began, and waits until it is gone.
+# Stops the command that `follow` started, and waits until it has exited.
 unfollow() {
   local pid
   pid=$(cat "$1.pid")
@@ -33,7 +33,7 @@ unfollow() {
   done
 }
 
-# A part of the kubeconfig, decoded.
+# Prints a base64-decoded `*-data` field of the kubeconfig.
 part() {
   sed -n "s/^ *$1-data: //p" "$KUBECONFIG" | base64 -d
 }
@@ -50,7 +50,7 @@ api() {
   curl -sS --max-time 20 --cacert "$HOME/ca.crt" --cert "$HOME/admin.crt" --key "$HOME/admin.key" "$@" "$SERVER$path"
 }
 
-# The code of the answer, then its body: `ask METHOD PATH ...`.
+# Prints the response's status code, then its body: `ask METHOD PATH ...`.
 ask() {
   local method=$1 path=$2
   shift 2
@@ -61,21 +61,21 @@ ask() {
   rm -f body.$$
 }
 
-# `send METHOD PATH MEDIA BODY ...`.
+# Like `ask`, with a request body: `send METHOD PATH MEDIA BODY ...`.
 send() {
   local method=$1 path=$2 media=$3 body=$4
   shift 4
   ask "$method" "$path" -H "Content-Type: $media" --data-binary "$body" "$@"
 }
 
-# One header of the answer to a GET: `header NAME PATH ...`.
+# Prints one response header of a GET: `header NAME PATH ...`.
 header() {
   local name=$1 path=$2
   shift 2
   api "$path" -o /dev/null -D - "$@" | tr -d '\r' | grep -i "^$name:" | sed 's/^[^:]*: *//'
 }
 
-# One field of an answer's first metadata: `field NAME < body`.
+# Prints the first string field with this name in a response: `field NAME < body`.
 field() {
   grep -o "\"$1\":\"[^\"]*\"" | head -1 | cut -d'"' -f4
 }

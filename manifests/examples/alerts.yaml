@@ -1,5 +1,5 @@
-# Alerting rules for Prometheus, by the metrics of Stoa's servers. Name this file in `rule_files`, and have all servers
-# scraped: docs/runbook.md says how. Every alert links to its section there.
+# Prometheus alerting rules for Stoa's servers. List this file in `rule_files`, and scrape all servers as described in
+# docs/runbook.md. Every alert links to its section there.
 groups:
   - name: stoa
     rules:
@@ -8,8 +8,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: No server leads, so nothing can be written
-          description: Tasks that run go on. Nothing new is placed, and no change is taken.
+          summary: The cluster has no leader, so writes fail
+          description: Running tasks are not affected. No new task is placed, and no write is accepted.
           runbook_url: docs/runbook.md#no-leader
 
       - alert: StoaServerLost
@@ -17,8 +17,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Server {{ $labels.name }} answers none of the others
-          description: The cluster goes on without it. The next loss may stop it.
+          summary: Server {{ $labels.name }} is unreachable from all other servers
+          description: The cluster keeps working without it. Losing another server may stop it.
           runbook_url: docs/runbook.md#lost-server
 
       - alert: StoaServerCutOff
@@ -26,8 +26,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The server at {{ $labels.instance }} is cut off from the others
-          description: It refuses writes. Agents and stoa use the other servers.
+          summary: The server at {{ $labels.instance }} is partitioned from the majority
+          description: It rejects writes. Agents and stoa use the other servers.
           runbook_url: docs/runbook.md#lost-server
 
       - alert: StoaMajorityLost
@@ -35,8 +35,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No server reaches a majority of the servers
-          description: Nothing can be written until enough servers are back.
+          summary: No server can reach a majority of the servers
+          description: Writes fail until enough servers are back.
           runbook_url: docs/runbook.md#lost-majority
 
       - alert: StoaServerDiskFull
@@ -45,7 +45,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The disk of the server at {{ $labels.instance }} is full
-          description: It refuses writes that need space.
+          description: It rejects writes that need disk space.
           runbook_url: docs/runbook.md#full-disk
 
       - alert: StoaServerDiskFillsUp
@@ -69,7 +69,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} agents are silent'
+          summary: '{{ $value }} agents are unreachable'
           runbook_url: docs/runbook.md#lost-agent
 
       - alert: StoaWorkWaits
@@ -77,16 +77,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'A task has waited for {{ $value | humanizeDuration }}'
+          summary: 'A task has been pending for {{ $value | humanizeDuration }}'
           runbook_url: docs/runbook.md#waiting-work
 
       - alert: StoaCertificateExpires
-        # Certificates last a year and are renewed in their last third, so one that has 30 days left was not renewed.
+        # Certificates are valid for a year and renewed in the last third, so with 30 days left the renewal has failed.
         expr: stoa_certificate_expiry_timestamp_seconds{certificate!="ca"} - time() < 30 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'The certificate {{ $labels.certificate }} of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}'
+          summary: 'The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
           runbook_url: docs/runbook.md#expiring-certificate
 
       - alert: StoaAuthorityExpires
@@ -94,5 +94,5 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: 'The cluster CA ends in {{ $value | humanizeDuration }}'
+          summary: 'The cluster CA expires in {{ $value | humanizeDuration }}'
           runbook_url: docs/runbook.md#expiring-certificate

@@ -1,6 +1,6 @@
-# Several processes in one task, and a task in an image. No internet is needed.
+# A task with multiple containers, and a task in an image. Neither needs internet access.
 #
-# The second task needs an agent that runs as root, and an image on its machine: sh e2e/image.sh /tmp/stoa-image
+# The second task needs an agent that runs as root, and an image on its host: sh e2e/image.sh /tmp/stoa-image
 apiVersion: stoa.dev/v1
 kind: ResourcePool
 metadata: {name: containers}
@@ -16,8 +16,8 @@ kind: ConfigMap
 metadata: {name: containers, namespace: default}
 data: {GREETING: hello from a ConfigMap}
 ---
-# `prepare` ends before the others start. All of them share the sandbox, where they begin.
-# Their output: stoa logs several-processes -c reader
+# `prepare` completes before the others start. All containers share the sandbox as their working directory.
+# To read one container's output: stoa logs several-processes -c reader
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: several-processes, namespace: default}
@@ -37,7 +37,7 @@ spec:
     command: ["/bin/sh", "-c", "until [ -e done ]; do sleep 1; done; cat message numbers"]
     resources: {requests: {cpu: 100m, memory: 16Mi}}
 ---
-# An ordinary user who can write only to the sandbox, and has no network.
+# Runs as an unprivileged user that can write only to the sandbox, without a network.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: in-an-image, namespace: default}

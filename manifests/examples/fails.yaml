@@ -1,4 +1,4 @@
-# A task that fails for good: `stoa up -f ... --exit-when-done` says so and exits non-zero.
+# Tasks that fail permanently: `stoa up -f ... --exit-when-done` reports them and exits non-zero.
 apiVersion: stoa.dev/v1
 kind: ResourcePool
 metadata: {name: fails}
@@ -9,7 +9,7 @@ kind: Framework
 metadata: {name: fails, namespace: default}
 spec: {pool: fails}
 ---
-# Never started again: the default.
+# Not retried, which is the default.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: fails-once, namespace: default}
@@ -18,7 +18,7 @@ spec:
   command: ["/bin/sh", "-c", "echo this cannot work >&2; exit 7"]
   resources: {cpus: "0.1", mem: 16Mi}
 ---
-# Tried twice, and then given up.
+# Fails on both of its two attempts.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: fails-twice, namespace: default}
@@ -29,7 +29,7 @@ spec:
   restartPolicy: OnFailure
   retry: {maxAttempts: 2, backoff: 200ms}
 ---
-# Its neighbour is not concerned.
+# Not affected by the other tasks' failures.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: succeeds, namespace: default}

@@ -22,7 +22,7 @@ kind: Framework
 metadata: {name: gold, namespace: default}
 spec: {pool: gold}
 ---
-# The items of a list are objects of their own; the anchor saves writing the spec again.
+# Each list item is a separate object. The YAML anchor avoids repeating the spec.
 apiVersion: v1
 kind: List
 items:

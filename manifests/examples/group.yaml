@@ -1,4 +1,4 @@
-# Tasks that start together, all or nothing: on one agent, and anywhere.
+# Gang scheduling: tasks that start together or not at all, on one agent or on any agents.
 apiVersion: stoa.dev/v1
 kind: ResourcePool
 metadata: {name: group}
@@ -9,7 +9,7 @@ kind: Framework
 metadata: {name: group, namespace: default}
 spec: {pool: group}
 ---
-# Members become the tasks together-reader and together-writer, owned by the group.
+# The entries become the tasks together-reader and together-writer, owned by the group.
 apiVersion: stoa.dev/v1
 kind: TaskGroup
 metadata: {name: together, namespace: default}

@@ -1,9 +1,9 @@
-# A pool in which urgent tasks have others stopped. On a cluster with two processors:
+# A pool in which an urgent task preempts others. On a cluster with two CPUs:
 #
 #   stoa up --agent-resources 'cpus=2;mem=2Gi'                      and in another terminal:
 #   stoa apply -f manifests/examples/pools.yaml                     the urgent task goes first
 #   stoa delete task/urgent
-#   stoa apply -f manifests/examples/pools.yaml                     now it finds all processors taken
+#   stoa apply -f manifests/examples/pools.yaml                     now all CPUs are in use, so it preempts
 #   stoa events
 apiVersion: stoa.dev/v1
 kind: ResourcePool
@@ -25,11 +25,11 @@ kind: Task
 metadata: {name: urgent, namespace: default}
 spec:
   framework: shop
-  command: ["/bin/sh", "-c", "echo somebody made room"]
+  command: ["/bin/sh", "-c", "echo the urgent task is running"]
   resources: {cpus: "1", mem: 8Mi}
   priority: 10
 ---
-# They run again after they were stopped, because of their restart policy.
+# Their restart policy requeues these tasks after they are preempted.
 apiVersion: v1
 kind: List
 items:

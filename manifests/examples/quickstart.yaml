@@ -1,4 +1,4 @@
-# A first look: a pool, a framework that Stoa schedules itself, and tasks that all end well within
+# A pool, a framework that uses Stoa's built-in scheduler, and five tasks that all succeed within
 # a few seconds.
 #
 #   stoa up -f manifests/examples/quickstart.yaml --exit-when-done
@@ -31,7 +31,7 @@ spec:
   resources: {cpus: "0.1", mem: 16Mi}
   priority: 10
 ---
-# A pipeline, for which a shell is asked for by name.
+# A pipeline needs an explicit shell.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata:
@@ -43,7 +43,7 @@ spec:
   command: ["/bin/sh", "-c", "cat /etc/passwd /etc/group | wc -w"]
   resources: {cpus: "0.5", mem: 64Mi}
 ---
-# What a task is told about itself, and what it is given by its author.
+# Prints the variables that Stoa sets, and one from `env`.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata:
@@ -77,7 +77,7 @@ spec:
     ls -l
   resources: {cpus: "0.2", mem: 32Mi, disk: 1Mi}
 ---
-# Long enough to be seen Running. It may use more memory than it asks for, up to the limit.
+# Runs long enough to be seen Running. It may use more memory than it requests, up to the limit.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata:

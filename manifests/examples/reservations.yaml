@@ -1,5 +1,5 @@
-# Resources held for a pool: what `held` reserves stays free for it while `others` wait.
-# `stoa why task/others-1` says so.
+# A reservation: its resources stay free for the pool `held`, even while tasks of `others` are pending.
+# `stoa why task/others-1` shows the cause.
 apiVersion: stoa.dev/v1
 kind: ResourcePool
 metadata: {name: held}
@@ -32,7 +32,7 @@ spec:
   count: 1
   resources: {cpus: "1", mem: 128Mi}
 ---
-# Uses the reservation, because its framework's pool is the one it is held for.
+# Uses the reservation, because its framework belongs to the reservation's pool.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: held-1, namespace: default}

@@ -1,4 +1,4 @@
-# A task that fails twice and then succeeds. STOA_ATTEMPT counts the runs from 0.
+# A task that fails twice and then succeeds. STOA_ATTEMPT is the attempt number, starting at 0.
 apiVersion: stoa.dev/v1
 kind: ResourcePool
 metadata: {name: retry}

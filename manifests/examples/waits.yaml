@@ -1,10 +1,10 @@
-# Tasks that wait, each for a reason of its own. Ask for it: stoa why task/too-large
+# Tasks that stay pending, each for a different reason. To see it: stoa why task/too-large
 apiVersion: stoa.dev/v1
 kind: ResourcePool
 metadata: {name: waits}
 spec: {weight: 1}
 ---
-# Whatever the cluster has, this pool may not use more than a quarter of a processor.
+# This pool is limited to a quarter of a CPU, whatever the cluster's capacity.
 apiVersion: stoa.dev/v1
 kind: ResourcePool
 metadata: {name: waits.narrow}
@@ -23,13 +23,13 @@ kind: Framework
 metadata: {name: narrow, namespace: default}
 spec: {pool: waits.narrow}
 ---
-# No agent could ever hold it.
+# Exceeds the capacity of every agent.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: too-large, namespace: default}
 spec:
   framework: waits
-  command: ["echo", "this is a large machine"]
+  command: ["echo", "this is a large host"]
   resources: {cpus: "1000", mem: 64Mi}
 ---
 # No agent has the attribute.
@@ -45,7 +45,7 @@ spec:
     operator: In
     values: [moon-1, moon-2]
 ---
-# Its pool's limit is in the way.
+# Exceeds its pool's limit.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: over-quota, namespace: default}
@@ -54,7 +54,7 @@ spec:
   command: ["echo", "the limit was raised"]
   resources: {cpus: "0.5", mem: 16Mi}
 ---
-# The framework is yet to come.
+# Its framework does not exist yet.
 apiVersion: stoa.dev/v1
 kind: Task
 metadata: {name: no-framework, namespace: default}

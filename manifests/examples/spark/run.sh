@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs Spark on a cluster of Stoa on this machine, from nothing. Needs Python 3, Java 17, and `stoa` with its
-# `libmesos.so` beside it (`cargo build --release --workspace` makes both).
+# Installs Spark and runs it on a Stoa cluster on this host. Needs Python 3, Java 17, and `stoa` with
+# `libmesos.so` next to it (`cargo build --release --workspace` builds both).
 #
 #   manifests/examples/spark/run.sh target/release/stoa
 #
-# Each agent runs Spark's executors from the same folder as this machine does. Where agents are other machines,
-# `--conf spark.executor.uri=https://...` names an archive of Spark that they fetch.
+# The agents run Spark's executors from this host's Spark directory. For agents on other hosts, set
+# `--conf spark.executor.uri=https://...` to a Spark archive that they can fetch.
 set -euo pipefail
 stoa=$(realpath "${1:?usage: run.sh PATH/TO/stoa}")
 here=$(cd "$(dirname "$0")" && pwd)

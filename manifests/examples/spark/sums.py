@@ -1,8 +1,8 @@
-"""Sums the numbers below ROWS by their last digit: a DataFrame job with a shuffle, whose right result is known.
+"""Sums the numbers below ROWS by their last digit: a DataFrame job with a shuffle, whose correct result is known.
 
     spark-submit --master mesos://127.0.0.1:5050 sums.py [ROWS] [SECONDS]
 
-With SECONDS each of its 16 parts takes so long, which leaves time to break something meanwhile.
+With SECONDS, each of its 16 partitions takes that long, which leaves time to inject a fault.
 """
 
 import sys
@@ -28,7 +28,7 @@ def main():
         numbers = numbers.rdd.mapPartitions(slowly).toDF()
     sums = numbers.groupBy((F.col("id") % 10).alias("digit")).agg(F.sum("id").alias("sum"))
     found = [row["sum"] for row in sums.orderBy("digit").collect()]
-    # In one write: Spark's log goes to the same place, and could come between the line and its end.
+    # A single write: Spark logs to the same stream, and could interleave between the text and its newline.
     sys.stdout.write("sums: " + " ".join(str(number) for number in found) + "\n")
     spark.stop()
 

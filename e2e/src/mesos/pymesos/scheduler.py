@@ -1,10 +1,10 @@
 """A scheduler on pymesos, for Python 2.7 and 3. It launches a batch of tasks through one executor for each agent.
 
-    scheduler.py MASTER FOLDER COUNT DIE_AFTER EXECUTOR
+    scheduler.py MASTER DIR COUNT DIE_AFTER EXECUTOR
 
-FOLDER keeps what a framework has to remember: its id, and which tasks it has launched. With DIE_AFTER above 0
-it kills itself once so many tasks run; started again, it goes on with its id and what is left. The second one
-also tries everything else that a scheduler can ask for. A line that begins with `fact:` is for the reader.
+DIR holds the framework's persistent state: its id, and the tasks that it has launched. With DIE_AFTER above 0, it
+kills itself once that many tasks are running. When restarted, it resubscribes with its id, launches the remaining
+tasks, and exercises the other scheduler calls. Lines that start with `fact:` are results for the test report.
 """
 
 import json
@@ -27,7 +27,7 @@ def fact(text, *values):
 
 
 def wait(what, holds, limit=120):
-    """Waits for a level; how long it took."""
+    """Waits until a condition holds, and returns the time that it took."""
     start = time.time()
     while not holds():
         if time.time() - start > limit:
@@ -41,10 +41,10 @@ def scalar(name, value):
 
 
 class Memory(object):
-    """Lines of a file: what they say outlives the process."""
+    """State that is kept as lines of a file, so that it survives a restart."""
 
-    def __init__(self, folder):
-        self.path = os.path.join(folder, 'memory')
+    def __init__(self, directory):
+        self.path = os.path.join(directory, 'memory')
         self.lines = []
         if os.path.exists(self.path):
             with open(self.path) as lines:
@@ -79,8 +79,8 @@ class Batch(Scheduler):
         self.offers += len(offers)
         for offer in offers:
             free = {r['name']: r['scalar']['value'] for r in offer['resources'] if 'scalar' in r}
-            room = min((free.get('cpus', 0) - 0.1) / CPUS, (free.get('mem', 0) - 64) / MEM, 50)
-            names, self.waiting = self.waiting[:max(int(room), 0)], self.waiting[max(int(room), 0):]
+            capacity = min((free.get('cpus', 0) - 0.1) / CPUS, (free.get('mem', 0) - 64) / MEM, 50)
+            names, self.waiting = self.waiting[:max(int(capacity), 0)], self.waiting[max(int(capacity), 0):]
             if not names:
                 driver.declineOffer(offer['id'], {'refuse_seconds': 1})
                 continue
@@ -124,21 +124,21 @@ class Batch(Scheduler):
         self.errors.append(message)
 
 
-def ask_everything(driver, batch):
+def exercise_other_calls(driver, batch):
     """MESSAGE, RECONCILE, KILL, SUPPRESS and REVIVE."""
     batch.waiting.extend(STAYING)
     driver.reviveOffers()
-    wait('tasks that stay', lambda: batch.running.issuperset(STAYING))
-    # A task of the batch ends only once it has heard of the scheduler: that is the other way.
-    took = wait('a message of each', lambda: batch.heard.issuperset(STAYING))
-    fact('MESSAGE: an executor said something about each of %d tasks, after %.2f s', len(STAYING), took)
+    wait('the long-running tasks', lambda: batch.running.issuperset(STAYING))
+    # Covers executor-to-scheduler messages. The batch tasks cover the other direction: they end only on a message.
+    took = wait('a message from each task', lambda: batch.heard.issuperset(STAYING))
+    fact('MESSAGE: received an executor message for each of %d tasks, after %.2f s', len(STAYING), took)
 
     batch.reconciled.clear()
     driver.reconcileTasks([])
-    took = wait('an answer about each', lambda: set(batch.reconciled) == set(STAYING))
+    took = wait('a status update for each task', lambda: set(batch.reconciled) == set(STAYING))
     states = set(batch.reconciled.values())
     driver.reconcileTasks([{'task_id': {'value': 'nobody'}}])
-    wait('an answer about nobody', lambda: 'nobody' in batch.reconciled)
+    wait('a status update for the unknown task', lambda: 'nobody' in batch.reconciled)
     fact('RECONCILE: %d tasks are %s, one unknown is %s, after %.2f s', len(STAYING), '/'.join(states),
          batch.reconciled['nobody'], took)
 
@@ -148,7 +148,7 @@ def ask_everything(driver, batch):
     fact('KILL: %d tasks were killed after %.2f s', len(STAYING), took)
 
     driver.suppressOffers()
-    # An offer may have been on its way.
+    # An offer may already have been in flight.
     time.sleep(1)
     before = batch.offers
     time.sleep(4)
@@ -160,9 +160,9 @@ def ask_everything(driver, batch):
 
 
 def main():
-    master, folder, count, die_after, executor = sys.argv[1:]
+    master, directory, count, die_after, executor = sys.argv[1:]
     names = ['task-%04d' % n for n in range(int(count))]
-    memory = Memory(folder)
+    memory = Memory(directory)
     framework = {'user': 'root', 'name': 'pymesos', 'failover_timeout': 600}
     known = memory.all('framework')
     if known:
@@ -181,12 +181,12 @@ def main():
     if bad:
         sys.exit('these did not finish: %s' % bad)
     fact('%d tasks finished, after %.1f s', len(names), time.time() - start)
-    ask_everything(driver, batch)
+    exercise_other_calls(driver, batch)
     if batch.errors:
         sys.exit('errors: %s' % batch.errors)
     driver.stop()
     driver.join()
-    fact('TEARDOWN was taken')
+    fact('TEARDOWN was accepted')
 
 
 if __name__ == '__main__':

@@ -1,4 +1,4 @@
-"""The operator's driver of pymesos: asks for the state, then hears of tasks as they are added.
+"""Uses the pymesos operator driver: requests the state, then receives an event for each added task.
 
     watcher.py MASTER COUNT
 """
@@ -34,9 +34,9 @@ def main():
     start = time.time()
     while not counter.all.wait(1):
         if time.time() - start > 600:
-            sys.exit('%d of %d tasks were told of' % (len(counter.names), count))
+            sys.exit('received events for only %d of %d tasks' % (len(counter.names), count))
     driver.stop()
-    print('fact: operator: was told of %d tasks' % len(counter.names))
+    print('fact: operator: received events for %d tasks' % len(counter.names))
 
 
 if __name__ == '__main__':
